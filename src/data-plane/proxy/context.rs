@@ -74,9 +74,10 @@ impl<D: Driver> WorkerContext<D> {
         let named = exchange.info().named_client;
         let key = exchange.client();
         let conns = &self.conns;
-        let placement = exchange.placement_mut();
         let client = || ClientMark::from(named.or_else(|| conns.address(key)));
-        self.upstreams.record(placement, result, client);
+        exchange
+            .attempts_mut()
+            .record_result(&mut self.upstreams, result, client);
     }
 
     /// Counts and logs a finished exchange.
@@ -100,10 +101,14 @@ impl<D: Driver> WorkerContext<D> {
         if !is_of_backend(fault) {
             let failures = &mut self.upstreams.failures;
             failures.add_unplaced(exchange.placement(), fault);
+            let epoch = exchange.placement().epoch();
             // Each message of a gRPC stream may be a complete write.
-            if !exchange.has_request() && !exchange.is_duplex() {
+            if !exchange.has_request()
+                && !exchange.is_duplex()
+                && let Some(key) = exchange.stateful_key_mut()
+            {
                 self.stateful
-                    .settle_incomplete(exchange.placement_mut(), self.conns.clock.now.micros);
+                    .settle_incomplete(key, epoch, self.conns.clock.now.micros);
             }
         }
         let is_refusal = matches!(

@@ -36,7 +36,7 @@ use weir_telemetry::outcome::Outcome;
 use super::detached::outlives_client;
 use super::flow::{Flow, Links, Progress};
 use super::summary::RejectionCause;
-use super::{Exchange, Phase};
+use super::{Exchange, Phase, ResponseEnd};
 use crate::transport::clock::LoopTime;
 use crate::transport::link::ReadMode;
 use crate::upstreams::FailedAttempt;
@@ -309,7 +309,7 @@ impl Exchange {
 
     fn on_failure(&mut self, failed: FailedAttempt) -> Action {
         if !failed.may_have_arrived()
-            && let Some(key) = self.placement_mut().stateful_mut()
+            && let Some(key) = self.stateful_key_mut()
         {
             key.close_attempt();
         }
@@ -380,7 +380,7 @@ impl Exchange {
     #[cold]
     fn wants_other_response(&self, status: u16) -> bool {
         let placement = self.placement();
-        let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) else {
+        let Some((group, attempt)) = placement.attempt_in_group() else {
             return false;
         };
         let has_substitute = self.attempts.is_hedged() || self.is_repeatable_probe();
@@ -452,6 +452,24 @@ impl Exchange {
         self.request.is_held_up = is_held_up;
     }
 
+    /// Records that the response to the selected attempt has begun.
+    #[inline(always)]
+    pub(crate) fn backend_responded(&mut self, status: u16, now: LoopTime) {
+        let uploaded = self.summary.times.uploaded;
+        self.attempts.placement.responded(status, uploaded, now);
+    }
+
+    /// Tells the policy `prefix` when the body of the response has begun.
+    #[inline(always)]
+    pub(crate) fn note_body(&mut self, end: ResponseEnd, worker: WorkerId, now: LoopTime) {
+        let placement = &mut self.attempts.placement;
+        if unlikely(placement.has_text())
+            && (end != ResponseEnd::Pending || self.response.body().bytes() > 0)
+        {
+            placement.body_began(self.summary.outcome(), worker, now.micros);
+        }
+    }
+
     /// Reports whether the client has sent all that it can before the response.
     #[inline]
     pub(crate) fn waits_for_backend(&self) -> bool {
@@ -476,8 +494,7 @@ impl Exchange {
 
     /// Records that the client has left a response whose backend was free to send more.
     pub(crate) fn note_unfinished_response(&self, now: LoopTime) {
-        let placement = self.placement();
-        if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+        if let Some((group, attempt)) = self.placement().attempt_in_group() {
             let times = self.summary.times;
             let moved = times.downloaded.max(times.responded).max(times.uploaded);
             let silence = now.micros.saturating_sub(moved);

@@ -45,7 +45,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_balance::backends::limit::LimitReached;
+use weir_balance::backends::queue::claim::UrlName;
 use weir_balance::backends::queue::{Ticket, Wakeup};
+use weir_balance::route::shard::kept::KeptKeys;
 use weir_balance::route::site::{Route, RoutePosition, Site};
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
@@ -60,6 +63,7 @@ use weir_http::{
 use weir_runtime::buffers::Segment;
 use weir_runtime::driver::Driver;
 use weir_telemetry::access_log::Readers;
+use weir_telemetry::top::shard_keys::RoutedKey;
 use weir_tls::ClientCertificate;
 
 use self::body_key::CONTINUE;
@@ -69,10 +73,13 @@ use self::limits::response_limits;
 use self::question::LoginQuestion;
 use self::replay::Replay;
 use self::request_body::BodyTarget;
+use crate::transport::clock::LoopTime;
 use crate::transport::read_buffer::{Input, ReadBuffer};
 use crate::transport::{Connections, ExchangeId, Roles, SendQueue};
 use crate::upstreams::Upstreams;
-use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::current_table::{CurrentTable, same_route};
+use crate::upstreams::placement::{GroupAssignment, PinnedTable, Placement, PreviousOwner};
+use crate::upstreams::stateful::{KeyWaiter, StatefulKey, StatefulKeys};
 use crate::upstreams::wait_end::WaitEnd;
 pub(super) use attempts::{ExchangeAttempts, Pause};
 pub(super) use buffered_request::{BufferedFraming, BufferedRequest};
@@ -231,9 +238,19 @@ impl Exchange {
         &self.attempts.placement
     }
 
+    /// Hands its placement over, and keeps an empty one with the same table.
+    pub(super) fn take_placement(&mut self) -> Placement {
+        self.attempts.placement.take()
+    }
+
+    pub(super) fn replace_placement(&mut self, placement: Placement) -> Placement {
+        std::mem::replace(&mut self.attempts.placement, placement)
+    }
+
+    /// Returns its key, if a stateful rule has routed it.
     #[inline]
-    pub(super) fn placement_mut(&mut self) -> &mut Placement {
-        &mut self.attempts.placement
+    pub(super) fn stateful_key_mut(&mut self) -> Option<&mut StatefulKey> {
+        self.attempts.placement.stateful_mut()
     }
 
     #[inline]
@@ -450,10 +467,35 @@ impl Exchange {
         self.log.readers = Readers::NONE;
     }
 
-    /// Sets the position of its route in the table of its placement.
-    #[inline]
-    pub(super) fn set_route(&mut self, route: Option<RoutePosition>) {
+    /// Sets the position of its route on `listener`, whose timeouts and retries then apply.
+    #[inline(always)]
+    pub(super) fn set_route(&mut self, route: Option<RoutePosition>, listener: &Listener) {
         self.info.route = route;
+        let limits = route.and_then(|at| listener.route(at).limits.as_deref().copied());
+        self.attempts.placement.set_limits(limits);
+    }
+
+    #[inline(always)]
+    pub(super) fn assign(&mut self, assignment: GroupAssignment) {
+        self.attempts.placement.assign(assignment);
+    }
+
+    pub(super) fn set_previous_owner(&mut self, previous: PreviousOwner) {
+        self.attempts.placement.set_previous_owner(previous);
+    }
+
+    pub(super) fn set_shard_key(&mut self, key: RoutedKey) {
+        self.attempts.placement.set_shard_key(key);
+    }
+
+    /// Keeps the keys by which shard rules have routed it, because it has to follow them.
+    pub(super) fn keep_shard_keys(&mut self, keys: KeptKeys) {
+        self.attempts.placement.keep_keys(keys);
+    }
+
+    /// Records that it may become a long connection.
+    pub(super) fn expect_long(&mut self) {
+        self.attempts.placement.expect_long();
     }
 
     #[inline]
@@ -465,9 +507,14 @@ impl Exchange {
         self.info.certificate = certificate;
     }
 
-    /// Prepares a waiting request for being routed by another table. Returns its previous
-    /// placement.
-    pub(super) fn change_table(&mut self, table: PinnedTable, listener: ListenerSlot) -> Placement {
+    /// Prepares a waiting request for being routed by another table. It keeps its stateful key if
+    /// the rule there `is_stateful`. Returns its previous placement.
+    pub(super) fn change_table(
+        &mut self,
+        table: PinnedTable,
+        listener: ListenerSlot,
+        is_stateful: bool,
+    ) -> Placement {
         if self.info.listener != listener {
             self.info.listener = listener;
             // The listener that accepted the connection is gone.
@@ -475,7 +522,49 @@ impl Exchange {
         }
         self.info.certificate = None;
         self.log.record.clear();
-        std::mem::replace(&mut self.attempts.placement, Placement::new(table))
+        let mut previous = self.replace_placement(Placement::new(table));
+        if let Some(key) = previous.take_stateful()
+            && is_stateful
+        {
+            self.attempts.placement.set_stateful(key);
+        }
+        previous
+    }
+
+    /// Takes over the attempts of its `previous` placement after it was routed again. It keeps its
+    /// place only if it still waits in the same queue.
+    pub(super) fn inherit(&mut self, previous: Placement, keys: &StatefulKeys) {
+        let keeps_place =
+            self.attempts.placement.inherit(previous) && !keys.blocks(self.placement());
+        if !keeps_place {
+            self.attempts.set_pause(None);
+        }
+        if let Phase::Queued(waiting) = &mut self.phase {
+            if !keeps_place {
+                waiting.ticket = None;
+            } else if let (Some(ticket), Some(claim)) =
+                (&mut waiting.ticket, self.attempts.placement.claim())
+            {
+                ticket.set_claim(claim);
+            }
+        }
+    }
+
+    /// Moves to the current table, if that still has its route and its backend.
+    pub(super) fn move_to(&mut self, current: &mut CurrentTable<'_>, worker: WorkerId) {
+        if PinnedTable::ptr_eq(self.placement().table(), current.table()) {
+            return;
+        }
+        let Some(listener) = current.table().listener(self.info.listener) else {
+            return;
+        };
+        let before = self.listener().zip(self.info.route);
+        let route = before.and_then(|(before, at)| same_route(before, at, listener));
+        if route.is_some() == self.info.route.is_some()
+            && self.attempts.placement.move_to(current, worker)
+        {
+            self.info.route = route;
+        }
     }
 
     /// Makes this exchange the last one on the connection of its client.
@@ -509,6 +598,71 @@ impl Exchange {
             since_micros: now_micros,
             end,
         }));
+    }
+
+    /// Enters [`Phase::Queued`] with a place in the queue of its group.
+    ///
+    /// # Errors
+    /// If the queue is full.
+    pub(super) fn enter_queue(
+        &mut self,
+        upstreams: &mut Upstreams,
+        now: LoopTime,
+    ) -> Result<(), LimitReached> {
+        let address = self.log.label.client.map(|address| address.ip());
+        let priority = self.priority();
+        let [_, _, target] = self.log.label.strings();
+        let url = UrlName::new(target);
+        let placement = &mut self.attempts.placement;
+        placement.claim_by_address(address, priority);
+        let ticket = upstreams.enter_queue(placement, self.client, Some(url), now)?;
+        let end = WaitEnd::after(placement.queue_timeout(), now.micros);
+        placement.forget_attempt();
+        self.queue(Some(ticket), end, now.micros);
+        Ok(())
+    }
+
+    /// Stays in the queue, because no backend could take the request after `wakeup`.
+    pub(super) fn wait_again(&mut self, wakeup: Option<&Wakeup>) {
+        let needs = self.attempts.placement.wait_again();
+        if let Some(waiting) = self.waiting_mut()
+            && let (Some(ticket), Some(wakeup)) = (&mut waiting.ticket, wakeup)
+        {
+            ticket.wait_for(needs, wakeup);
+        }
+    }
+
+    /// Enters [`Phase::Queued`] until its shard key is no longer held.
+    ///
+    /// # Errors
+    /// If too many wait already.
+    pub(super) fn wait_for_key(
+        &mut self,
+        keys: &mut StatefulKeys,
+        waiter: &KeyWaiter,
+        now_micros: u64,
+    ) -> Result<(), Fault> {
+        let end = keys.wait(&mut self.attempts.placement, waiter, now_micros)?;
+        self.attempts.set_pause(None);
+        self.attempts.forget_planned_hedge();
+        match self.waiting_mut() {
+            Some(waiting) => waiting.end = end,
+            None => self.queue(None, end, now_micros),
+        }
+        Ok(())
+    }
+
+    /// Ends that wait, because the request is about to be routed again. The timeout of a queue
+    /// restarts.
+    pub(super) fn end_wait_for_key(&mut self) {
+        if let Some(key) = self.stateful_key_mut()
+            && key.is_waiting()
+        {
+            key.stop_waiting();
+            if let Some(waiting) = self.waiting_mut() {
+                waiting.end = WaitEnd::after(Duration::MAX, 0);
+            }
+        }
     }
 
     pub(super) fn waiting_mut(&mut self) -> Option<&mut QueuedRequest> {

@@ -23,9 +23,7 @@ pub(super) fn record_end<D: Driver>(
         exchange.set_call_status(Some(status));
         let outcome = Outcome::from_status(status);
         if outcome != Outcome::Served {
-            exchange
-                .placement_mut()
-                .judge_attempt(outcome, cx.conns.clock.now);
+            exchange.attempts_mut().judge(outcome, cx.conns.clock.now);
         }
         cx.record_result(exchange, ExchangeResult::from_status(status));
     }

@@ -105,14 +105,10 @@ pub(super) fn apply_route<D: Driver>(
 ) -> Option<Trace> {
     let Routed { decision, matched } = routed;
     let listener = request.listener;
-    exchange.set_route(matched.route);
+    exchange.set_route(matched.route, listener);
     exchange.set_named_client(request.source.client);
     let named = request.source.client;
     exchange.log_mut().label.client = named.or_else(|| cx.conns.address(request.client));
-    let limits = matched
-        .route
-        .and_then(|at| listener.route(at).limits.as_deref().copied());
-    exchange.placement_mut().set_limits(limits);
     if unlikely(listener.tls.is_some()) {
         note_handshake(cx, exchange, listener);
     }

@@ -82,7 +82,7 @@ impl Http {
     ) {
         if fault == Fault::ClientTimeout
             && let Some(exchange) = self.exchanges.find(id)
-            && let Some(in_flight) = exchange.placement_mut().take_in_flight()
+            && let Some(in_flight) = exchange.attempts_mut().take_in_flight()
         {
             cx.upstreams
                 .upkeep

@@ -32,7 +32,7 @@ pub(super) fn record_relay<D: Driver>(
         Origin::Tunnel(upgraded) => {
             let mut exchange = upgraded.exchange;
             exchange.tunnel_ended(fault, bytes[1]);
-            *exchange.placement_mut() = relay.placement;
+            exchange.replace_placement(relay.placement);
             cx.record(&mut exchange);
         }
         Origin::Tcp(_) if fault == Some(Fault::TlsFailed) => {

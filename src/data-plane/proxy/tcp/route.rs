@@ -18,6 +18,7 @@ use weir_balance::backends::queue::{Ticket, Wakeup};
 use weir_balance::route::handshake::SiteHandshake;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::Reject;
+use weir_balance::route::shard::kept::KeptKeys;
 use weir_balance::route::shard::key::{Extracted, chance};
 use weir_balance::route::site::{RoutePosition, Site};
 use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
@@ -779,8 +780,10 @@ impl Relay {
                 affinity: Affinity::default(),
             });
         }
-        if self.placement.table().moves_connections {
-            self.placement.keep_keys(first, &view);
+        if table.moves_connections
+            && let Some(keys) = KeptKeys::from_request(&table, first, &view)
+        {
+            self.placement.keep_keys(keys);
         }
         match found.group {
             Ok(group) => {

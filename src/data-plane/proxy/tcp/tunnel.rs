@@ -63,7 +63,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         .conns
         .client(client)
         .map_or(listener, |client| client.listener);
-    let placement = exchange.placement_mut().take();
+    let placement = exchange.take_placement();
     let timeout = placement.tunnel_timeout();
     let id = RelayId(relays.0.insert_with(|_| Relay {
         client,

@@ -110,7 +110,7 @@ impl FailureCounts {
         fault: Fault,
         reason: FailureReason,
     ) {
-        if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+        if let Some((group, attempt)) = placement.attempt_in_group() {
             self.add(group, Some(attempt.backend()), fault, reason);
         }
     }

@@ -11,6 +11,7 @@
 //! not counted either, because the status has been counted already.
 
 mod connect;
+pub(super) mod current_table;
 pub(super) mod failures;
 mod held_text;
 mod http2;
@@ -133,6 +134,11 @@ impl Upstreams {
             upkeep: LimitUpkeep::default(),
             abandoned: HashMap::new(),
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn worker(&self) -> WorkerId {
+        self.worker
     }
 
     /// Returns the counters of a backend, which may have left the table.
@@ -839,8 +845,14 @@ impl Upstreams {
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
     ) {
-        if let Some(report) = unlikely(placement.record_result(self.worker, result, client)) {
-            self.report(report);
+        if let Some((group, attempt)) = placement.attempt_in_group_mut() {
+            self.record_at(
+                group,
+                attempt.backend(),
+                result,
+                client,
+                attempt.guard.probe_mut(),
+            );
         }
     }
 

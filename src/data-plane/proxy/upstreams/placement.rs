@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{
-    AbandonedWork, Affinity, Attempts, BackendPermits, HealthReport, HeldClaim,
+    AbandonedWork, Affinity, Attempts, BackendPermits, HeldClaim,
 };
-use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::limit::LimitReached;
@@ -19,14 +18,13 @@ use weir_balance::backends::queue::{
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::route::shard::chain::PreviousGroup;
 use weir_balance::route::shard::kept::KeptKeys;
-use weir_balance::route::shard::key::RequestView;
 use weir_balance::route::site::RouteLimits;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
-use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, ShardIndex, WorkerId};
+use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::time::ticks::Timeout;
 use weir_config::{Priority, QueueOrder};
@@ -35,6 +33,7 @@ use weir_link::worker_side;
 use weir_telemetry::outcome::Outcome;
 use weir_telemetry::top::shard_keys::RoutedKey;
 
+use super::current_table::CurrentTable;
 use super::held_text::HeldText;
 use super::reserved::Reservation;
 use super::sent_attempt::SentAttempt;
@@ -52,6 +51,17 @@ pub(crate) struct PreviousOwner {
     pub(crate) affinity: Affinity,
     pub(crate) text: Option<Arc<MarkedText>>,
     pub(crate) needs: Option<Box<ConnectionNeeds>>,
+}
+
+/// The group to which a request is routed, and what decides its backend there.
+pub(crate) struct GroupAssignment {
+    pub(crate) group: GroupIndex,
+    pub(crate) profile: RequestProfile,
+    pub(crate) affinity: Affinity,
+    pub(crate) needs: Option<Box<ConnectionNeeds>>,
+    pub(crate) has_long_head: bool,
+    pub(crate) text: Option<Arc<MarkedText>>,
+    pub(crate) claim: Option<Claim>,
 }
 
 /// The parts of a [`Placement`] that few have. Boxed together, because each idle relay has one.
@@ -164,9 +174,23 @@ impl Placement {
         self.affinity = affinity;
     }
 
-    #[inline]
-    pub(crate) fn set_profile(&mut self, profile: RequestProfile) {
-        self.attempts.set_profile(profile);
+    #[inline(always)]
+    pub(crate) fn assign(&mut self, assignment: GroupAssignment) {
+        self.group = Some(assignment.group);
+        self.attempts.set_profile(assignment.profile);
+        self.affinity = assignment.affinity;
+        if unlikely(assignment.needs.is_some() || self.rare.is_some()) {
+            self.rare.get_or_insert_default().needs = assignment.needs;
+        }
+        if unlikely(assignment.has_long_head) {
+            self.rare.get_or_insert_default().has_long_head = true;
+        }
+        if let Some(text) = unlikely(assignment.text) {
+            self.rare.get_or_insert_default().text = Some(Box::new(HeldText::new(text)));
+        }
+        if let Some(claim) = unlikely(assignment.claim) {
+            self.set_claim(claim);
+        }
     }
 
     pub(crate) fn prefer(&mut self, backend: BackendIndex) {
@@ -185,20 +209,8 @@ impl Placement {
     }
 
     #[inline]
-    pub(crate) fn set_needs(&mut self, needs: Option<Box<ConnectionNeeds>>) {
-        if unlikely(needs.is_some() || self.rare.is_some()) {
-            self.rare.get_or_insert_default().needs = needs;
-        }
-    }
-
-    #[inline]
     pub(crate) fn has_long_head(&self) -> bool {
         unlikely(self.rare.as_ref()).is_some_and(|rare| rare.has_long_head)
-    }
-
-    #[cold]
-    pub(crate) fn set_long_head(&mut self) {
-        self.rare.get_or_insert_default().has_long_head = true;
     }
 
     #[inline]
@@ -257,12 +269,6 @@ impl Placement {
         unlikely(self.rare.as_ref()).is_some_and(|rare| rare.text.is_some())
     }
 
-    pub(crate) fn set_text(&mut self, text: Option<Arc<MarkedText>>) {
-        if let Some(text) = text {
-            self.rare.get_or_insert_default().text = Some(Box::new(HeldText::new(text)));
-        }
-    }
-
     /// Records that the backend of `attempt` gets its text, if it has one.
     #[inline(always)]
     pub(crate) fn send_text(&mut self, attempt: &SentAttempt, worker: WorkerId) {
@@ -302,7 +308,7 @@ impl Placement {
     }
 
     #[inline]
-    pub(crate) fn take_previous_owner(&mut self) -> Option<PreviousOwner> {
+    fn take_previous_owner(&mut self) -> Option<PreviousOwner> {
         unlikely(self.rare.as_mut())?.previous.take()
     }
 
@@ -310,19 +316,16 @@ impl Placement {
         self.rare.as_ref()?.keys.as_ref()
     }
 
-    /// Keeps the keys by which the rules from `first` on route it, if it has to follow them.
-    #[cold]
-    pub(crate) fn keep_keys(&mut self, first: ShardIndex, view: &impl RequestView) {
-        if let Some(keys) = KeptKeys::from_request(&self.table, first, view) {
-            self.rare.get_or_insert_default().keys = Some(keys);
-        }
+    /// Keeps the keys by which shard rules have routed it, because it has to follow them.
+    pub(crate) fn keep_keys(&mut self, keys: KeptKeys) {
+        self.rare.get_or_insert_default().keys = Some(keys);
     }
 
     /// Counts the attempt in flight among the long connections of its backend, once.
     #[cold]
     pub(crate) fn count_as_long(&mut self, worker: WorkerId) {
-        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
-            attempt.count_as_long(self.table.group(group), worker);
+        if let Some((group, attempt)) = self.attempt_in_group_mut() {
+            attempt.count_as_long(group, worker);
         }
     }
 
@@ -426,6 +429,17 @@ impl Placement {
         self.attempt.as_ref()
     }
 
+    /// Returns the attempt in flight, or the last one, together with its group.
+    #[inline(always)]
+    pub(crate) fn attempt_in_group(&self) -> Option<(&Group, &SentAttempt)> {
+        Some((self.group()?, self.attempt.as_ref()?))
+    }
+
+    #[inline(always)]
+    pub(super) fn attempt_in_group_mut(&mut self) -> Option<(&Group, &mut SentAttempt)> {
+        Some((self.table.group(self.group?), self.attempt.as_mut()?))
+    }
+
     /// Returns what is needed to choose its next backend; `None` if it has no group.
     #[inline(always)]
     pub(super) fn search(&mut self) -> Option<BackendSearch<'_>> {
@@ -485,17 +499,14 @@ impl Placement {
     /// Records that the backend owes a response from now on, unless it already does.
     #[inline(always)]
     pub(crate) fn await_response(&mut self, now: LoopTime) {
-        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
-            attempt
-                .guard
-                .await_response(self.table.group(group), now.unix_micros());
+        if let Some((group, attempt)) = self.attempt_in_group_mut() {
+            attempt.guard.await_response(group, now.unix_micros());
         }
     }
 
     /// Records that an incomplete request, which has waited for the backend, has moved on.
     pub(crate) fn resume_sending(&mut self, now: LoopTime) {
-        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
-            let group = self.table.group(group);
+        if let Some((group, attempt)) = self.attempt_in_group_mut() {
             attempt.guard.resume_sending(group, now.unix_micros());
         }
     }
@@ -517,24 +528,9 @@ impl Placement {
 
     /// Records that the attempt in flight ends with an outcome other than a good response.
     pub(crate) fn judge_attempt(&mut self, outcome: Outcome, now: LoopTime) {
-        if let (Some(group), Some(attempt)) = (self.group, &mut self.attempt) {
-            let group = self.table.group(group);
+        if let Some((group, attempt)) = self.attempt_in_group_mut() {
             attempt.guard.failed(group, outcome, now.unix_micros());
         }
-    }
-
-    /// Records what the attempt shows about the health of its backend; see
-    /// [`Group::record_result`].
-    #[inline(always)]
-    pub(super) fn record_result(
-        &mut self,
-        worker: WorkerId,
-        result: ExchangeResult,
-        client: impl FnOnce() -> ClientMark,
-    ) -> Option<HealthReport> {
-        let group = self.table.group(self.group?);
-        let guard = &mut self.attempt.as_mut()?.guard;
-        group.record_result(guard.backend(), worker, result, client, guard.probe_mut())
     }
 
     /// Ends the attempt in flight, if there is one, and returns its connection.
@@ -607,7 +603,7 @@ impl Placement {
         Some(self.rare.as_ref()?.claim.as_ref()?.claim())
     }
 
-    pub(crate) fn set_claim(&mut self, claim: Claim) {
+    fn set_claim(&mut self, claim: Claim) {
         let claim = self
             .attempts
             .profile()
@@ -643,7 +639,7 @@ impl Placement {
 
     /// Records that the response to the attempt in flight is no longer awaited.
     pub(crate) fn give_up(&self, uploaded: u64, now: LoopTime) {
-        if let (Some(group), Some(attempt)) = (self.group(), &self.attempt)
+        if let Some((group, attempt)) = self.attempt_in_group()
             && attempt.upstream.is_some()
         {
             let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
@@ -838,22 +834,19 @@ impl Placement {
         is_same_subqueue
     }
 
-    /// Moves it to a newer table, in which its group has the index `group`, and `find` returns the
-    /// index of a backend. Returns false, and changes nothing, if its group or backend is gone.
-    pub(crate) fn move_to(
-        &mut self,
-        table: &PinnedTable,
-        group: Option<GroupIndex>,
-        worker: WorkerId,
-        mut find: impl FnMut(GroupIndex, BackendSlot) -> Option<BackendIndex>,
-    ) -> bool {
+    /// Moves it to the current table. Returns false, and changes nothing, if its group or backend
+    /// is gone.
+    pub(crate) fn move_to(&mut self, current: &mut CurrentTable<'_>, worker: WorkerId) -> bool {
+        let table = current.table();
         if let Some(previous) = self.group {
-            let Some(index) = group else {
+            let before = self.table.group(previous);
+            let Some(index) = current.find_group(before.slot, previous) else {
                 return false;
             };
-            let before = self.table.group(previous);
             let after = table.group(index);
-            let mut find = |at: BackendIndex| find(index, before.backends.get(at.index())?.slot);
+            let mut find = |at: BackendIndex| {
+                current.find_backend(index, before.backends.get(at.index())?.slot)
+            };
             if let Some(attempt) = &mut self.attempt {
                 let Some(backend) = find(attempt.backend()) else {
                     return false;
@@ -867,7 +860,7 @@ impl Placement {
                 attempt.guard.move_to(backend);
             }
             self.affinity.preferred = self.affinity.preferred.and_then(find);
-            self.group = group;
+            self.group = Some(index);
         }
         self.take_previous_owner();
         self.table = PinnedTable::clone(table);
@@ -883,19 +876,19 @@ impl Placement {
         self.table.shard(previous.owner.rule).count_previous(worker);
         self.group = Some(previous.owner.group);
         self.affinity = previous.affinity;
-        let rare = self.rare.take().unwrap_or_default();
-        if let Some(key) = rare.shard_key {
-            self.set_shard_key(key);
+        if let Some(rare) = self.rare.as_deref_mut() {
+            if let Some(keys) = &mut rare.keys {
+                keys.fall_back();
+            }
+            *rare = RarePlacement {
+                needs: previous.needs,
+                has_long_head: rare.has_long_head,
+                shard_key: rare.shard_key.take(),
+                text: previous.text.map(|text| Box::new(HeldText::new(text))),
+                keys: rare.keys.take(),
+                ..RarePlacement::default()
+            };
         }
-        if let Some(mut keys) = rare.keys {
-            keys.fall_back();
-            self.rare.get_or_insert_default().keys = Some(keys);
-        }
-        if rare.has_long_head {
-            self.set_long_head();
-        }
-        self.set_needs(previous.needs);
-        self.set_text(previous.text);
         self.replace_attempts(Attempts::default());
         self.attempt = None;
         true
@@ -904,7 +897,7 @@ impl Placement {
     /// Replaces its attempts, and keeps the profile of the request.
     fn replace_attempts(&mut self, attempts: Attempts) {
         if let Some(profile) = std::mem::replace(&mut self.attempts, attempts).profile() {
-            self.set_profile(profile);
+            self.attempts.set_profile(profile);
         }
     }
 }

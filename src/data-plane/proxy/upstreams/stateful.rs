@@ -333,11 +333,8 @@ impl StatefulKeys {
     }
 
     /// Does the same for a request whose client has not sent its whole body.
-    pub(crate) fn settle_incomplete(&mut self, placement: &mut Placement, now: u64) {
-        let epoch = placement.epoch();
-        if let Some(key) = placement.stateful_mut()
-            && key.has_open_attempts()
-        {
+    pub(crate) fn settle_incomplete(&mut self, key: &mut StatefulKey, epoch: Epoch, now: u64) {
+        if key.has_open_attempts() {
             key.set_open(false);
             self.add_unanswered(key.hash, epoch, now + micros(ABORT_NOTICED_WITHIN));
         }

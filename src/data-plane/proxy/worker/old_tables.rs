@@ -7,12 +7,7 @@
 //! record still has the epoch by which it was routed. An upload that is being buffered has no
 //! backend yet, and is routed again instead.
 
-use std::collections::HashMap;
-
-use weir_balance::route::site::RoutePosition;
-use weir_balance::route::successors::SiteSuccessors;
-use weir_balance::table::Listener;
-use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, GroupSlot, WorkerId};
+use weir_base::id::WorkerId;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
@@ -22,7 +17,8 @@ use crate::http::Http;
 use crate::tcp::record::shard_name;
 use crate::tcp::{Origin, Relay, Relays};
 use crate::transport::{Connections, Role};
-use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::current_table::{CurrentTable, same_route};
+use crate::upstreams::placement::PinnedTable;
 use crate::upstreams::stateful::StatefulKey;
 
 /// Maximum number of connections that are checked in one round of housekeeping. This takes about a
@@ -46,7 +42,7 @@ impl OldTables {
         relays: &mut Relays,
     ) {
         let conns = &cx.conns;
-        let mut current = Present::new(table, cx.worker);
+        let mut current = CurrentTable::new(table);
         let mut visited = 0;
         let mut buffering = Vec::new();
         for key in conns.keys_from(self.next).take(ROUND_MAX) {
@@ -59,12 +55,12 @@ impl OldTables {
                     if exchange.is_buffering() {
                         buffering.push(exchange.id());
                     } else if needs_no_other(exchange, conns) {
-                        move_exchange(exchange, &mut current);
+                        exchange.move_to(&mut current, cx.worker);
                     }
                 }
                 Some(Role::Relay(side)) if side.is_client => {
                     if let Some(relay) = relays.find_mut(side.relay) {
-                        move_relay(relay, &mut current, conns);
+                        move_relay(relay, &mut current, cx.worker, conns);
                     }
                 }
                 _ => {}
@@ -104,23 +100,13 @@ fn has_taken<D: Driver>(upstream: Key, conns: &Connections<D>) -> bool {
     conns.is_established(upstream) && !is_untouched
 }
 
-fn move_exchange(exchange: &mut Exchange, current: &mut Present<'_>) {
-    if PinnedTable::ptr_eq(exchange.placement().table(), current.table) {
-        return;
-    }
-    let Some(listener) = current.table.listener(exchange.info().listener) else {
-        return;
-    };
-    let before = exchange.listener().zip(exchange.info().route);
-    let route = before.and_then(|(before, at)| same_route(before, at, listener));
-    if route.is_some() == exchange.info().route.is_some() && current.take(exchange.placement_mut())
-    {
-        exchange.set_route(route);
-    }
-}
-
-fn move_relay<D: Driver>(relay: &mut Relay, current: &mut Present<'_>, conns: &Connections<D>) {
-    let is_old = !PinnedTable::ptr_eq(relay.placement.table(), current.table);
+fn move_relay<D: Driver>(
+    relay: &mut Relay,
+    current: &mut CurrentTable<'_>,
+    worker: WorkerId,
+    conns: &Connections<D>,
+) {
+    let is_old = !PinnedTable::ptr_eq(relay.placement.table(), current.table());
     let upstream = relay.placement.upstream();
     if !is_old || !upstream.is_some_and(|upstream| has_taken(upstream, conns)) {
         return;
@@ -129,12 +115,12 @@ fn move_relay<D: Driver>(relay: &mut Relay, current: &mut Present<'_>, conns: &C
         Origin::Tunnel(upgraded) => {
             let exchange = &mut upgraded.exchange;
             // The placement of a tunnel is with the relay, its route is with the exchange.
-            std::mem::swap(exchange.placement_mut(), &mut relay.placement);
-            move_exchange(exchange, current);
-            relay.placement = exchange.placement_mut().take();
+            exchange.replace_placement(relay.placement.take());
+            exchange.move_to(current, worker);
+            relay.placement = exchange.take_placement();
         }
         Origin::Tcp(name) => {
-            let Some(listener) = current.table.listener(relay.listener) else {
+            let Some(listener) = current.table().listener(relay.listener) else {
                 return;
             };
             let before = relay.placement.table().listener(relay.listener);
@@ -144,80 +130,16 @@ fn move_relay<D: Driver>(relay: &mut Relay, current: &mut Present<'_>, conns: &C
                 .and_then(|(before, at)| same_route(before, at, listener));
             let names = [
                 shard_name(relay.placement.table(), relay.listener, previous),
-                shard_name(current.table, relay.listener, site),
+                shard_name(current.table(), relay.listener, site),
             ];
             if site.is_some() == previous.is_some()
                 && names[0] == names[1]
-                && current.take(&mut relay.placement)
+                && relay.placement.move_to(current, worker)
                 && let Some(name) = name
             {
                 name.site = site;
             }
         }
         Origin::Queued(_) | Origin::Unrouted(_) => {}
-    }
-}
-
-/// Returns the position that a route of the listener `before` has `now`.
-fn same_route(before: &Listener, at: RoutePosition, now: &Listener) -> Option<RoutePosition> {
-    SiteSuccessors::on(now, before.site(at)).route(now, before.route(at))
-}
-
-/// The current table, with the positions of its groups and of the backends looked up so far.
-struct Present<'t> {
-    table: &'t PinnedTable,
-    worker: WorkerId,
-    /// Filled once a group has moved to another position.
-    groups: HashMap<GroupSlot, GroupIndex>,
-    backends: HashMap<GroupIndex, HashMap<BackendSlot, BackendIndex>>,
-}
-
-impl<'t> Present<'t> {
-    fn new(table: &'t PinnedTable, worker: WorkerId) -> Present<'t> {
-        Present {
-            table,
-            worker,
-            groups: HashMap::new(),
-            backends: HashMap::new(),
-        }
-    }
-
-    /// Returns the current position of a group that was at `previous`.
-    fn position(&mut self, slot: GroupSlot, previous: GroupIndex) -> Option<GroupIndex> {
-        let groups = &self.table.groups;
-        if groups
-            .get(previous.index())
-            .is_some_and(|group| group.slot == slot)
-        {
-            return Some(previous);
-        }
-        if self.groups.is_empty() {
-            self.groups = groups
-                .positioned()
-                .map(|(position, group)| (group.slot, GroupIndex(position as u32)))
-                .collect();
-        }
-        self.groups.get(&slot).copied()
-    }
-
-    fn find(&mut self, group: GroupIndex, backend: BackendSlot) -> Option<BackendIndex> {
-        let positions = self.backends.entry(group).or_insert_with(|| {
-            let backends = (0..)
-                .map(BackendIndex)
-                .zip(&self.table.group(group).backends);
-            backends
-                .map(|(index, backend)| (backend.slot, index))
-                .collect()
-        });
-        positions.get(&backend).copied()
-    }
-
-    /// Moves a placement to this table; returns false if its group or backend is gone.
-    fn take(&mut self, placement: &mut Placement) -> bool {
-        let before = placement.group().zip(placement.group_index());
-        let group = before.and_then(|(group, index)| self.position(group.slot, index));
-        placement.move_to(self.table, group, self.worker, |group, slot| {
-            self.find(group, slot)
-        })
     }
 }

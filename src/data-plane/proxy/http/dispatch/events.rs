@@ -250,15 +250,14 @@ fn record_event<D: Driver>(
     action: Action,
 ) {
     if event.counts_for_backend(action)
-        && let Some(group) = exchange.placement().group()
-        && let Some(attempt) = exchange.placement().attempt()
+        && let Some((group, attempt)) = exchange.placement().attempt_in_group()
     {
         event.count(group, attempt, cx.worker, cx.conns.clock.now.micros);
     }
     if let Some(result) = action.result() {
         exchange
-            .placement_mut()
-            .judge_attempt(event.outcome(), cx.conns.clock.now);
+            .attempts_mut()
+            .judge(event.outcome(), cx.conns.clock.now);
         cx.record_result(exchange, result);
     }
     if let Some((fault, reason)) = describe_failure(exchange, event, action) {
@@ -271,8 +270,7 @@ fn record_event<D: Driver>(
 pub(crate) fn connected(exchange: &mut Exchange, key: Key, now: LoopTime) {
     exchange.attempts_mut().select(key);
     exchange.attempts_mut().connected(now.micros);
-    let placement = exchange.placement();
-    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+    if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         // A forwarder may only be late in closing. The other requests wait for the response.
         let standing = &group.backends[attempt.backend().index()].standing;
         if exchange.attempts().pause().is_none() || !standing.is_closing(now.unix_micros()) {

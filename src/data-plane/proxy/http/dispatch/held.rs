@@ -1,8 +1,6 @@
 //! Requests that wait while their shard key is held. They have no place in the queue of a group,
 //! and no permit of its limits.
 
-use std::time::Duration;
-
 use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
 
@@ -13,7 +11,6 @@ use crate::exchange::flow::Progress;
 use crate::http::route::reroute;
 use crate::http::step::Step;
 use crate::upstreams::stateful::{KeyWaiter, places_max};
-use crate::upstreams::wait_end::WaitEnd;
 
 /// Makes a request wait for its key.
 ///
@@ -38,26 +35,7 @@ pub(super) fn begin<D: Driver>(
         bytes: exchange.held_bytes().max(searched),
         places_max: places_max(exchange.placement().table(), exchange.listener()),
     };
-    let end = cx.stateful.wait(exchange.placement_mut(), &waiter, now)?;
-    exchange.attempts_mut().set_pause(None);
-    exchange.attempts_mut().forget_planned_hedge();
-    match exchange.waiting_mut() {
-        Some(waiting) => waiting.end = end,
-        None => exchange.queue(None, end, now),
-    }
-    Ok(())
-}
-
-/// Ends the wait of a request that is about to be routed again. The timeout of a queue restarts.
-pub(crate) fn end(exchange: &mut Exchange) {
-    if let Some(key) = exchange.placement_mut().stateful_mut()
-        && key.is_waiting()
-    {
-        key.stop_waiting();
-        if let Some(waiting) = exchange.waiting_mut() {
-            waiting.end = WaitEnd::after(Duration::MAX, 0);
-        }
-    }
+    exchange.wait_for_key(&mut cx.stateful, &waiter, now)
 }
 
 /// Handles the deadline of a request that waits for its key.

@@ -108,7 +108,7 @@ fn write_copy<D: Driver>(
     let placement = exchange
         .placement()
         .for_mirror(PinnedTable::clone(request.table));
-    let own = std::mem::replace(exchange.placement_mut(), placement);
+    let own = exchange.replace_placement(placement);
     assign(cx, exchange, request, mirror.group, None);
     let rules = request.table.group(mirror.group).rules.as_deref();
     let lacks_facts = exchange.facts().is_none() && rules.is_some();
@@ -126,7 +126,7 @@ fn write_copy<D: Driver>(
     if lacks_facts {
         *exchange.facts_mut() = None;
     }
-    let placement = std::mem::replace(exchange.placement_mut(), own);
+    let placement = exchange.replace_placement(own);
     Ok((placement, head?))
 }
 

@@ -28,12 +28,11 @@ pub(crate) mod restart;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use weir_balance::backends::attempt::{Attempt, AttemptGuard};
+use weir_balance::backends::attempt::Attempt;
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::queue::Wakeup;
-use weir_balance::backends::queue::claim::UrlName;
-use weir_balance::table::{Group, Reuse};
+use weir_balance::table::Reuse;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_runtime::driver::Driver;
@@ -44,10 +43,6 @@ use crate::exchange::detached::is_mirrored;
 use crate::exchange::{DispatchReason, Event, Exchange, Fallback, NextAttempt};
 use crate::transport::link::{LinkState, ReadMode};
 use crate::transport::{ExchangeId, Roles, SendQueue};
-use crate::upstreams::placement::Placement;
-use crate::upstreams::sent_attempt::SentAttempt;
-use crate::upstreams::wait_end::WaitEnd;
-use crate::upstreams::{AttemptConnection, private};
 
 /// Maximum number of hedges that one worker has planned at one time; further requests are not
 /// hedged.
@@ -128,35 +123,18 @@ impl Dispatcher {
         exchange: &mut Exchange,
         admitted: Option<Attempt>,
     ) -> Result<(), Fault> {
-        let mut pooled = may_reuse(cx, exchange);
+        let pooled = may_reuse(cx, exchange);
         let id = exchange.id();
         let client = exchange.client();
-        let placement = exchange.placement_mut();
-        let is_first = admitted.is_none() && !placement.attempts().has_failed();
-        let mut private = None;
-        if unlikely(private::is_in_use(&cx.upstreams)) && is_first {
-            private = private::lend(&mut cx.upstreams, &mut cx.conns, client, placement);
-            pooled |= private.is_some();
-        }
-        let chosen = cx
-            .upstreams
-            .choose_backend(&cx.conns, placement, pooled, admitted);
-        if let Some(lent) = unlikely(private) {
-            private::end_loan(&mut cx.upstreams, &mut cx.conns, client, lent, &chosen);
-        }
-        if placement.needs().is_some()
-            && let (Err(Fault::GroupFull), Some(group)) = (&chosen, placement.group())
-        {
-            cx.upstreams.make_room(&mut cx.conns, group);
-        }
-        let (attempt, connection) = chosen?;
-        match assign_connection(cx, id, placement, attempt, connection) {
-            Some(sent) => {
-                placement.send_text(&sent, cx.worker);
-                placement.begin_attempt(sent, cx.worker);
-            }
-            None => placement.forget_attempt(),
-        }
+        let is_first = admitted.is_none() && !exchange.placement().attempts().has_failed();
+        exchange.attempts_mut().start(
+            &mut cx.upstreams,
+            &mut cx.conns,
+            id,
+            client,
+            pooled,
+            admitted,
+        )?;
         if let (Some(call), Some(upstream)) = (unlikely(exchange.info().grpc), exchange.upstream())
         {
             call.limit(&mut cx.conns, upstream);
@@ -191,12 +169,7 @@ impl Dispatcher {
         };
         match started {
             Err(fault) if restart::keeps_waiting(cx, exchange, fault) => {
-                let needs = exchange.placement_mut().wait_again();
-                if let Some(waiting) = exchange.waiting_mut()
-                    && let (Some(ticket), Some(wakeup)) = (&mut waiting.ticket, wakeup)
-                {
-                    ticket.wait_for(needs, wakeup);
-                }
+                exchange.wait_again(wakeup)
             }
             Err(fault) => return Err(fault),
             Ok(()) => {
@@ -263,17 +236,8 @@ impl Dispatcher {
         }
         let pooled = may_reuse(cx, exchange);
         let id = exchange.id();
-        let placement = exchange.placement_mut();
-        let Some((attempt, connection)) = cx.upstreams.hedge(&cx.conns, placement, pooled) else {
-            return;
-        };
-        let Some(hedge) = assign_connection(cx, id, placement, attempt, connection) else {
-            return;
-        };
-        placement.send_text(&hedge, cx.worker);
-        let upstream = hedge.upstream;
-        exchange.attempts_mut().add_hedge(hedge);
-        if let Some(upstream) = upstream {
+        let attempts = exchange.attempts_mut();
+        if let Some(upstream) = attempts.hedge(&mut cx.upstreams, &mut cx.conns, id, pooled) {
             exchange.request_mut().send_hedge(&mut cx.conns, upstream);
         }
     }
@@ -291,13 +255,10 @@ impl Dispatcher {
         fault: Fault,
         unsent: SendQueue,
     ) -> Result<(), Fault> {
-        let placement = exchange.placement_mut();
-        let kept = placement.take_permits();
-        if let Some(upstream) = placement.end_attempt(cx.worker) {
-            // Closed before the next attempt, because it may hold the last permit for a connection.
-            cx.upstreams.close(&mut cx.conns, upstream);
-        }
-        let started = match (next, placement.group(), kept) {
+        let kept = exchange
+            .attempts_mut()
+            .close_failed(&mut cx.upstreams, &mut cx.conns);
+        let started = match (next, exchange.placement().group(), kept) {
             // A new connection to the same backend keeps the permits for the request.
             (NextAttempt::Reconnect(backend), Some(group), Some((reason, permits))) => {
                 let is_open = cx.upstreams.has_place(group, backend);
@@ -305,7 +266,7 @@ impl Dispatcher {
                     .and_then(|attempt| self.start_attempt(cx, exchange, Some(attempt)))
             }
             (NextAttempt::OtherBackend(backend) | NextAttempt::Reconnect(backend), ..) => {
-                placement.failed(backend, fault);
+                exchange.attempts_mut().failed(backend, fault);
                 let is_unsent = matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
                 if is_unsent
                     && !exchange.attempts().is_hedged()
@@ -363,14 +324,14 @@ impl Dispatcher {
     ) -> bool {
         let worker = cx.worker;
         let now = cx.conns.clock.now;
-        let Some(mut replaced) = exchange.placement_mut().take_failed_attempt(event.fault()) else {
+        let Some(mut replaced) = exchange.attempts_mut().set_aside(event.fault()) else {
             return false;
         };
         if self
             .dispatch(cx, exchange, DispatchReason::BetterBackend)
             .is_err()
         {
-            exchange.placement_mut().restore_attempt(replaced);
+            exchange.attempts_mut().restore(replaced);
             return false;
         }
         if let Some(group) = exchange.placement().group() {
@@ -400,8 +361,7 @@ impl Dispatcher {
                 cx.upstreams.failures.add_silent(group, backend);
             }
         }
-        if let Some(upstream) = replaced.upstream {
-            exchange.placement_mut().withdraw_text(upstream);
+        if let Some(upstream) = exchange.attempts_mut().discard(&replaced) {
             cx.upstreams.close(&mut cx.conns, upstream);
         }
         exchange.replay_request(&mut cx.conns, SendQueue::default());
@@ -418,21 +378,7 @@ pub(crate) fn enqueue<D: Driver>(
     if is_mirrored(exchange) {
         return Err(LimitReached);
     }
-    let client = exchange.client();
-    let address = exchange.log().label.client.map(|address| address.ip());
-    let priority = exchange.priority();
-    let [_, _, target] = exchange.log().label.strings();
-    let url = UrlName::new(target);
-    let placement = exchange.placement_mut();
-    placement.claim_by_address(address, priority);
-    let now = cx.conns.clock.now;
-    let ticket = cx
-        .upstreams
-        .enter_queue(placement, client, Some(url), now)?;
-    let end = WaitEnd::after(placement.queue_timeout(), now.micros);
-    placement.forget_attempt();
-    exchange.queue(Some(ticket), end, now.micros);
-
+    exchange.enter_queue(&mut cx.upstreams, cx.conns.clock.now)?;
     restart::watch(cx, exchange);
     Ok(())
 }
@@ -456,62 +402,6 @@ fn may_reuse<D: Driver>(cx: &mut WorkerContext<D>, exchange: &Exchange) -> bool 
     }
     let client = cx.conns.client(exchange.client());
     client.is_some_and(|client| client.requests > 0)
-}
-
-/// Makes `connection` serve an exchange, and counts the request at the backend of the attempt.
-#[inline(always)]
-fn assign_connection<D: Driver>(
-    cx: &mut WorkerContext<D>,
-    id: ExchangeId,
-    placement: &mut Placement,
-    mut attempt: Attempt,
-    connection: AttemptConnection,
-) -> Option<SentAttempt> {
-    if let Some(key) = placement.stateful_mut() {
-        key.open_attempt();
-    }
-    let group: &Group = placement.group()?;
-    let profile = placement.attempts().profile()?;
-    let backend = attempt.backend;
-    let now = cx.conns.clock.now;
-    group.enter(backend, cx.worker);
-    let (upstream, is_connected) = match connection {
-        AttemptConnection::Idle(upstream) => {
-            cx.conns.clear_deadline(upstream);
-            (upstream, true)
-        }
-        AttemptConnection::Shared(shared) => {
-            let backend = &group.backends[backend.index()];
-            let conns = &mut cx.conns;
-            let upstream = cx.upstreams.open_shared(conns, group, backend, *shared);
-            (upstream, true)
-        }
-        AttemptConnection::Stream(parent) => {
-            let slot = group.backends[backend.index()].slot;
-            let upstream = cx.upstreams.open_stream(&mut cx.conns, slot, parent);
-            (upstream, cx.conns.is_established(upstream))
-        }
-        AttemptConnection::New(socket) => {
-            let permits = attempt.connection.take();
-            let conns = &mut cx.conns;
-            let needs = placement.needs();
-            let upstream = cx
-                .upstreams
-                .open(conns, group, backend, socket, permits, needs);
-            restart::hold(conns, placement, backend, upstream);
-            (upstream, false)
-        }
-    };
-    if unlikely(placement.has_long_head()) {
-        cx.upstreams
-            .isolate(&mut cx.conns, group, backend, upstream);
-    }
-    let state = cx.conns.upstream(upstream)?;
-    state.exchange = Some(id);
-    state.untouched = true;
-    state.keeps_alive = false;
-    let guard = AttemptGuard::for_request(attempt, group, cx.worker, profile, now.unix_micros());
-    Some(SentAttempt::new(guard, upstream, is_connected, now.micros))
 }
 
 /// Reports whether an exchange has a backend, and takes what that sends.
@@ -553,19 +443,8 @@ pub(super) fn end_attempts<D: Driver>(
         && exchange
             .upstream()
             .is_some_and(|upstream| cx.conns.is_connected(upstream) && !cx.conns.is_held(upstream));
-    let work = if may_work_on {
-        exchange.placement_mut().take_work(times.uploaded, now)
-    } else {
-        None
-    };
-    let other = exchange.attempts_mut().end_other(cx.worker);
-    let selected = exchange.placement_mut().end_attempt(cx.worker);
-    if let Some(upstream) = other {
-        cx.upstreams.close(&mut cx.conns, upstream);
-    }
-    match (selected, work) {
-        (Some(upstream), Some(work)) => cx.upstreams.abandon(&mut cx.conns, upstream, work),
-        (Some(upstream), None) => cx.upstreams.close(&mut cx.conns, upstream),
-        (None, _) => {}
-    }
+    let uploaded = may_work_on.then_some(times.uploaded);
+    exchange
+        .attempts_mut()
+        .close_all(&mut cx.upstreams, &mut cx.conns, uploaded);
 }

@@ -10,9 +10,8 @@
 
 use std::time::Duration;
 
-use weir_balance::backends::restart::{RestartPhase, accepted, hold_time};
+use weir_balance::backends::restart::{RestartPhase, accepted};
 use weir_base::fault::Fault;
-use weir_base::id::BackendIndex;
 use weir_base::slab::Key;
 use weir_base::time::ticks::ticks;
 use weir_runtime::driver::Driver;
@@ -81,8 +80,7 @@ pub(crate) fn begin<D: Driver>(
             (pause, fault)
         }
     };
-    exchange.attempts_mut().set_pause(Some(pause));
-    exchange.placement_mut().start_over();
+    exchange.attempts_mut().begin_pause(pause);
     enqueue(cx, exchange).map_err(|_| fault)
 }
 
@@ -107,9 +105,7 @@ pub(super) fn may_try<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Excha
     if !is_probe && watch(cx, exchange) {
         return false;
     }
-    if exchange.attempts().pause().is_some() {
-        exchange.placement_mut().avoid_refusing();
-    }
+    exchange.attempts_mut().avoid_refusing();
     true
 }
 
@@ -128,12 +124,8 @@ pub(super) fn keeps_waiting<D: Driver>(
         }
         _ => false,
     };
-    let is_paused = exchange.attempts().pause().is_some();
-    let placement = exchange.placement_mut();
-    if is_refused || is_paused && !placement.attempts().has_failed() {
-        placement.start_over();
-    }
-    is_refused || fault == Fault::GroupFull && placement.keeps_place()
+    exchange.attempts_mut().not_started(is_refused);
+    is_refused || fault == Fault::GroupFull && exchange.placement().keeps_place()
 }
 
 /// Handles the deadline of a paused request: it probes, waits on, or has waited long enough.
@@ -168,24 +160,6 @@ pub(super) fn due<D: Driver>(
     Step::dispatched(resumed)
 }
 
-/// Delays the request on the new connection `upstream`, if `backend` might close that at once.
-pub(super) fn hold<D: Driver>(
-    conns: &mut Connections<D>,
-    placement: &Placement,
-    backend: BackendIndex,
-    upstream: Key,
-) {
-    let reset_by = placement.attempts().last_reset();
-    if let Some(group) = placement.group()
-        && let Some(time) = hold_time(group, backend, reset_by, conns.clock.now.unix_micros())
-        && let Some(timeout) = placement.attempt_timeout()
-    {
-        // Most of a short timeout is left to the backend.
-        let longest = timeout.min(group.timeouts.connect).duration() / 4;
-        conns.hold(upstream, ticks(time.min(longest)));
-    }
-}
-
 /// Gives the connection `upstream`, which is no longer held, the rest of its connect timeout.
 #[cold]
 pub(crate) fn hold_ended<D: Driver>(
@@ -194,8 +168,7 @@ pub(crate) fn hold_ended<D: Driver>(
     upstream: Key,
 ) {
     exchange.attempts_mut().select(upstream);
-    let placement = exchange.placement();
-    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+    if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         let held =
             Duration::from_micros(conns.clock.now.micros.saturating_sub(attempt.sent_micros));
         let left = group.timeouts.connect.duration().saturating_sub(held);
@@ -217,7 +190,7 @@ pub(super) fn has_closing_backend(placement: &Placement, now: LoopTime) -> bool 
 /// Ends the pause if a backend that closes new connections has responded to a paused request.
 #[cold]
 pub(crate) fn responded(placement: &Placement, now: LoopTime) {
-    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt())
+    if let Some((group, attempt)) = placement.attempt_in_group()
         && group.backends[attempt.backend().index()]
             .standing
             .is_closing(now.unix_micros())

@@ -23,7 +23,6 @@ use crate::http::rules::{edit_response, resolve_request_id};
 use crate::http::step::Step;
 use crate::transport::Roles;
 use crate::upstreams::private;
-use crate::upstreams::reserved::Reservation;
 
 /// Maximum number of interim responses in an exchange: one a second for a day. A backend that sends
 /// more is not going to send a final one.
@@ -71,8 +70,7 @@ pub(super) fn interim_response<D: Driver>(
         };
         exchange.upgraded(protocol, cx.conns.clock.now.micros);
         let now = cx.conns.clock.now;
-        let uploaded = exchange.summary().times.uploaded;
-        exchange.placement_mut().responded(101, uploaded, now);
+        exchange.backend_responded(101, now);
         count_move(exchange, now);
         cx.journal.capture(&mut exchange.log_mut().record, head);
         cx.record_result(exchange, ExchangeResult::Responded);
@@ -102,11 +100,8 @@ pub(super) fn interim_response<D: Driver>(
 /// Drops the other attempt of a hedged request, because the response to the selected one has begun.
 #[inline(always)]
 pub(super) fn settle<D: Driver>(cx: &mut WorkerContext<D>, exchange: &mut Exchange) {
-    if let Some(other) = unlikely(
-        exchange
-            .attempts_mut()
-            .settle(cx.worker, cx.conns.clock.now),
-    ) {
+    let now = cx.conns.clock.now;
+    if let Some(other) = unlikely(exchange.attempts_mut().settle(cx.worker, now)) {
         cx.upstreams.close(&mut cx.conns, other);
     }
 }
@@ -141,9 +136,7 @@ pub(super) fn begin_response<D: Driver>(
         judged = status_in_head(head, framing, is_probe);
         exchange.set_call_status(judged);
     }
-    if let Some(group) = exchange.placement().group()
-        && let Some(attempt) = exchange.placement().attempt()
-    {
+    if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         let latency = now.micros.saturating_sub(attempt.sent_micros);
         let stats = group.backends[attempt.backend().index()]
             .stats
@@ -154,10 +147,7 @@ pub(super) fn begin_response<D: Driver>(
             exchange.response_mut().accept_legacy();
         }
     }
-    let uploaded = exchange.summary().times.uploaded;
-    exchange
-        .placement_mut()
-        .responded(judged.unwrap_or(status), uploaded, now);
+    exchange.backend_responded(judged.unwrap_or(status), now);
     count_move(exchange, now);
     if let Some(status) = judged {
         cx.record_result(exchange, ExchangeResult::from_status(status));
@@ -179,9 +169,9 @@ pub(super) fn begin_response<D: Driver>(
     }
     if let Some(question) = exchange.question_mut() {
         question.read_head(head);
-        if !question.is_admitting() && exchange.placement().reservation().is_some() {
+        if !question.is_admitting() {
             // A stranger keeps no connection to the service.
-            exchange.placement_mut().reserve(Reservation::Request);
+            exchange.attempts_mut().forfeit_connection();
         }
         exchange.response_mut().set_filter(BodyFilter::Unchanged);
         return Vec::new();

@@ -131,7 +131,7 @@ impl<D: Driver> ResponseReader<'_, D> {
             Err(NoHead::Rejected(rejection)) => return ResponseOutcome::Bad(rejection.reason),
         };
         let status = head.status();
-        if let Some(key) = self.exchange.placement_mut().stateful_mut()
+        if let Some(key) = self.exchange.stateful_key_mut()
             && !head.is_interim()
         {
             key.close_attempt();
@@ -235,7 +235,11 @@ impl<D: Driver> ResponseReader<'_, D> {
         if is_over {
             self.advance(self.exchange.response().end_if_done(true))
         } else {
-            self.note_body(ResponseEnd::Pending);
+            self.exchange.note_body(
+                ResponseEnd::Pending,
+                self.cx.worker,
+                self.cx.conns.clock.now,
+            );
             Step::Continue(Progress::Response)
         }
     }
@@ -273,7 +277,8 @@ impl<D: Driver> ResponseReader<'_, D> {
     /// Continues after a part of the body has passed.
     #[inline(always)]
     pub(super) fn advance(&mut self, end: ResponseEnd) -> Step {
-        self.note_body(end);
+        self.exchange
+            .note_body(end, self.cx.worker, self.cx.conns.clock.now);
         if end != ResponseEnd::Pending {
             self.release_backend(end == ResponseEnd::Clean)
         } else if unlikely(self.exchange.is_detached())
@@ -285,29 +290,12 @@ impl<D: Driver> ResponseReader<'_, D> {
         }
     }
 
-    /// Tells the policy `prefix` when the body has begun.
-    #[inline(always)]
-    fn note_body(&mut self, end: ResponseEnd) {
-        let exchange = &mut *self.exchange;
-        if unlikely(exchange.placement().has_text())
-            && (end != ResponseEnd::Pending || exchange.response().body().bytes() > 0)
-        {
-            let outcome = exchange.summary().outcome();
-            let now = self.cx.conns.clock.now.micros;
-            exchange
-                .placement_mut()
-                .body_began(outcome, self.cx.worker, now);
-        }
-    }
-
     /// Ends the attempt, because the response needs nothing more of its backend. If the end
     /// `is_clean`, the connection may serve the next request.
     #[inline(always)]
     fn release_backend(&mut self, is_clean: bool) -> Step {
         let ResponseReader { cx, exchange, .. } = self;
-        if let Some(attempt) = exchange.placement().attempt()
-            && let Some(group) = exchange.placement().group()
-        {
+        if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
             group.succeeded(attempt.backend(), ExchangeResult::Whole);
             let now = cx.conns.clock.now;
             let took = now.micros.saturating_sub(attempt.sent_micros);
@@ -323,10 +311,9 @@ impl<D: Driver> ResponseReader<'_, D> {
             && exchange.has_request()
             && !unlikely(exchange.has_unexpected_body())
             && !cx.listeners.is_draining();
-        if let Some(upstream) = exchange.placement_mut().end_attempt(cx.worker) {
-            cx.upstreams
-                .take_back(&mut cx.conns, upstream, exchange.placement(), is_reusable);
-        }
+        exchange
+            .attempts_mut()
+            .finish(&mut cx.upstreams, &mut cx.conns, is_reusable);
         self.body_ended()
     }
 

@@ -38,17 +38,17 @@ pub(super) fn follow<D: Driver>(
     let Some(value) = head.field("weir-group") else {
         // The backend disowns the key without knowing where it is.
         cx.stateful
-            .redirect(exchange.placement_mut().stateful_mut()?, None, None);
+            .redirect(exchange.stateful_key_mut()?, None, None);
         return None;
     };
     let (name, max_age) = parse_redirect(value).unwrap_or_default();
     let now = cx.conns.clock.now.micros;
-    let placement = exchange.placement_mut();
+    let placement = exchange.placement();
     let owner = placement.stateful()?.listed_group(placement.table(), name);
     let until = (!max_age.is_zero()).then(|| now + micros(max_age));
     let is_permitted = cx
         .stateful
-        .redirect(placement.stateful_mut()?, owner, until);
+        .redirect(exchange.stateful_key_mut()?, owner, until);
     let is_kept = exchange
         .request()
         .can_rewind(cx.conns.is_flushed(exchange.upstream()?));
@@ -83,11 +83,9 @@ fn end_attempt<D: Driver>(
     let now = cx.conns.clock.now;
     settle(cx, exchange);
     exchange.attempts_mut().forget_planned_hedge();
-    let uploaded = exchange.summary().times.uploaded;
-    exchange.placement_mut().responded(200, uploaded, now);
+    exchange.backend_responded(200, now);
     cx.record_result(exchange, ExchangeResult::Responded);
-    let placement = exchange.placement();
-    if let (Some(group), Some(attempt)) = (placement.group(), placement.attempt()) {
+    if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         Event::Responded {
             status: MISDIRECTED,
         }
@@ -103,12 +101,10 @@ fn end_attempt<D: Driver>(
         && exchange.request().body().bytes() == 0
         && !exchange.info().authenticates
         && !cx.listeners.is_draining();
-    if let Some(key) = exchange.placement_mut().end_attempt(cx.worker) {
-        if let Some(upstream) = cx.conns.upstream(key) {
-            upstream.keeps_alive = head.keeps_alive();
-        }
-        cx.upstreams
-            .take_back(&mut cx.conns, key, exchange.placement(), is_reusable);
+    if let Some(upstream) = exchange.upstream().and_then(|key| cx.conns.upstream(key)) {
+        upstream.keeps_alive = head.keeps_alive();
     }
-    exchange.placement_mut().leave_group();
+    let attempts = exchange.attempts_mut();
+    attempts.finish(&mut cx.upstreams, &mut cx.conns, is_reusable);
+    attempts.leave_group();
 }

@@ -14,6 +14,7 @@ use weir_balance::route::decision::{MatchedBy, follow_rules};
 use weir_balance::route::shard::key::{Extracted, KeyRoom};
 use weir_balance::route::site::RoutePosition;
 use weir_balance::table::Group;
+use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::ShardIndex;
 use weir_base::slab::Key;
@@ -151,8 +152,9 @@ pub(super) fn searched_body(exchange: &Exchange) -> Option<ArrivedBody<'_>> {
 }
 
 /// Returns the text of a routed request for a group with the policy `prefix`.
+#[inline(always)]
 pub(super) fn text_for(exchange: &Exchange, group: &Group) -> Option<Arc<MarkedText>> {
-    let source = group.prefixes.as_ref()?.source();
+    let source = unlikely(group.prefixes.as_ref())?.source();
     searched_body(exchange)?.text(source).map(Arc::new)
 }
 

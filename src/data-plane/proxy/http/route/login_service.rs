@@ -33,7 +33,7 @@ use crate::http::dispatch::{Dispatcher, mirror};
 use crate::http::request::{ADDED_BYTES, address_text};
 use crate::http::step::Step;
 use crate::transport::{Connections, ExchangeId};
-use crate::upstreams::placement::{PinnedTable, Placement};
+use crate::upstreams::placement::{GroupAssignment, PinnedTable, Placement};
 use crate::upstreams::reserved::Reservation;
 use crate::upstreams::{header_for, private};
 
@@ -66,8 +66,7 @@ impl PreparedQuestion {
         let view = HeadView::new(request, conns);
 
         let mut placement = Placement::new(PinnedTable::clone(request.table));
-        placement.set_group(index);
-        placement.set_profile(RequestProfile {
+        let profile = RequestProfile {
             class: group.history.classify(
                 request.head.host(),
                 service.asked_path().as_bytes(),
@@ -75,13 +74,22 @@ impl PreparedQuestion {
             ),
             client: client.into(),
             is_repeatable: true,
+        };
+        let affinity = group
+            .looks_at_requests()
+            .then(|| sticky::affinity(group, &view));
+        let fairness = &group.queue.fairness;
+        placement.assign(GroupAssignment {
+            group: index,
+            profile,
+            affinity: affinity.unwrap_or_default(),
+            needs: None,
+            has_long_head: false,
+            text: None,
+            claim: group
+                .needs_claims()
+                .then(|| fairness.claim_of_request(&view, route.priority)),
         });
-        if group.looks_at_requests() {
-            placement.set_affinity(sticky::affinity(group, &view));
-        }
-        if group.needs_claims() {
-            placement.set_claim(group.queue.fairness.claim_of_request(&view, route.priority));
-        }
         if group.retry.per_try_timeout.is_none() {
             let mut limits = RouteLimits::default();
             limits.timeouts.response = Some(service.timeout.into());

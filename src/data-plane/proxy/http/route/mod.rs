@@ -23,6 +23,7 @@ use weir_balance::route::decide;
 use weir_balance::route::decision::{Decided, Decision, MatchedBy};
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::chain::PreviousGroup;
+use weir_balance::route::shard::kept::KeptKeys;
 use weir_balance::table::Group;
 use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
@@ -42,7 +43,7 @@ use crate::context::WorkerContext;
 use crate::exchange::Exchange;
 use crate::journal::shard_keys::routed_key;
 use crate::transport::Roles;
-use crate::upstreams::placement::PreviousOwner;
+use crate::upstreams::placement::{GroupAssignment, PreviousOwner};
 
 pub(crate) type RouteDecision = Decision<RouteRejection>;
 pub(crate) type Routed = Decided<RouteRejection>;
@@ -115,23 +116,17 @@ pub(super) fn assign<D: Driver>(
         client: ClientMark::from(exchange.log().label.client),
         is_repeatable: matches!(info.method, Method::Get | Method::Head) && !info.wants_upgrade,
     };
-    let placement = exchange.placement_mut();
-    placement.set_group(group);
-    placement.set_profile(profile);
-    placement.set_affinity(preference);
-    placement.set_needs(needs);
-    if unlikely(is_long(request.head)) {
-        placement.set_long_head();
-    }
-    if unlikely(serving.prefixes.is_some()) {
-        let text = text_for(exchange, serving);
-        exchange.placement_mut().set_text(text);
-    }
-    let queue = &serving.queue;
-    if unlikely(serving.needs_claims()) {
-        let claim = queue.fairness.claim_of_request(&view, exchange.priority());
-        exchange.placement_mut().set_claim(claim);
-    }
+    let fairness = &serving.queue.fairness;
+    exchange.assign(GroupAssignment {
+        group,
+        profile,
+        affinity: preference,
+        needs,
+        has_long_head: is_long(request.head),
+        text: text_for(exchange, serving),
+        claim: unlikely(serving.needs_claims())
+            .then(|| fairness.claim_of_request(&view, exchange.priority())),
+    });
     if let Some(owner) = unlikely(previous_group)
         && gets_same_request(table.group(owner.group), table.group(group))
     {
@@ -143,7 +138,7 @@ pub(super) fn assign<D: Driver>(
             affinity: affinity(table.group(owner.group), request, cx, exchange),
             text: text_for(exchange, table.group(owner.group)),
         };
-        exchange.placement_mut().set_previous_owner(previous);
+        exchange.set_previous_owner(previous);
     }
 }
 
@@ -158,7 +153,7 @@ pub(super) fn find_owner<D: Driver>(
     group: GroupIndex,
 ) -> GroupIndex {
     let table = request.table;
-    let mut placement = exchange.placement_mut().take();
+    let mut placement = exchange.take_placement();
     let mut view = HeadView::new(request, &cx.conns);
     if let Some(body) = searched_body(exchange) {
         view = view.with_body(body);
@@ -167,7 +162,7 @@ pub(super) fn find_owner<D: Driver>(
     let named = cx
         .stateful
         .identify(&mut placement, table.shard(rule), group, &view, now);
-    *exchange.placement_mut() = placement;
+    exchange.replace_placement(placement);
     let target = request.head.target();
     match named.zip(exchange.info().route) {
         Some((named, at))
@@ -201,7 +196,7 @@ pub(super) fn keep_shard_key<D: Driver>(
         view = view.with_body(body);
     }
     let key = routed_key(rule, &view);
-    exchange.placement_mut().set_shard_key(key);
+    exchange.set_shard_key(key);
 }
 
 /// Prepares a request that was assigned to a group for `on_move` and `rebalance`.
@@ -216,16 +211,16 @@ pub(super) fn prepare_for_moves<D: Driver>(
     // Events in response to a POST are never moved, so the policy places them.
     let wants_events =
         info.method == Method::Get && request.head.field("accept") == Some(b"text/event-stream");
-    let may_last = info.wants_upgrade || info.grpc.is_some() || wants_events;
-    let placement = exchange.placement_mut();
-    if may_last {
-        placement.expect_long();
+    if info.wants_upgrade || info.grpc.is_some() || wants_events {
+        exchange.expect_long();
     }
     if let Some((at, last)) = matched.route.zip(matched.shard)
         && let Some(Destination::Shard(first)) = request.listener.route(at).destination
         && (first != last || request.table.shard(first).on_move == OnMove::Close)
+        && let Some(keys) =
+            KeptKeys::from_request(request.table, first, &HeadView::new(request, &cx.conns))
     {
-        placement.keep_keys(first, &HeadView::new(request, &cx.conns));
+        exchange.keep_shard_keys(keys);
     }
 }
 

@@ -41,8 +41,8 @@ use crate::exchange::detached::is_given_up;
 use crate::exchange::flow::Progress;
 use crate::exchange::{Exchange, Phase};
 use crate::http::buffering;
+use crate::http::dispatch::Dispatcher;
 use crate::http::dispatch::mirror::NO_LISTENER;
-use crate::http::dispatch::{Dispatcher, held};
 use crate::http::reply::{
     NO_LONGER_SERVED, REQUEST_RULE_FAILED, Reply, TOO_LARGE, early_rejection, respond_locally,
 };
@@ -104,7 +104,7 @@ pub(crate) fn route_again<D: Driver>(
         return Step::Abort(Fault::NoRoute);
     }
     let client = exchange.client();
-    held::end(exchange);
+    exchange.end_wait_for_key();
     if cx.conns.has_lost_parent(client) && exchange.placement().stateful().is_some() {
         return Step::respond(Fault::KeyMoving);
     }
@@ -303,14 +303,12 @@ fn switch_table<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     routed: Routed,
 ) -> Result<(), RuleError> {
-    let mut previous =
-        exchange.change_table(PinnedTable::clone(request.table), request.listener.slot);
-    cx.stateful.settle(&previous, cx.conns.clock.now.micros);
-    if let (Some(key), Some(rule)) = (previous.take_stateful(), routed.matched.shard)
-        && request.table.shard(rule).stateful.is_some()
-    {
-        exchange.placement_mut().set_stateful(key);
-    }
+    cx.stateful
+        .settle(exchange.placement(), cx.conns.clock.now.micros);
+    let rule = routed.matched.shard.map(|rule| request.table.shard(rule));
+    let is_stateful = rule.is_some_and(|rule| rule.stateful.is_some());
+    let table = PinnedTable::clone(request.table);
+    let previous = exchange.change_table(table, request.listener.slot, is_stateful);
     *exchange.facts_mut() = None;
     let number = exchange.log().number;
 
@@ -319,17 +317,7 @@ fn switch_table<D: Driver>(
         // A mirror may have got the request with this id.
         exchange.log_mut().number = number;
     }
-    if !exchange.placement_mut().inherit(previous) || cx.stateful.blocks(exchange.placement()) {
-        exchange.attempts_mut().set_pause(None);
-        if let Some(waiting) = exchange.waiting_mut() {
-            waiting.ticket = None;
-        }
-    }
-    if let (Some(claim), Some(waiting)) = (exchange.placement().claim(), exchange.waiting_mut())
-        && let Some(ticket) = &mut waiting.ticket
-    {
-        ticket.set_claim(claim);
-    }
+    exchange.inherit(previous, &cx.stateful);
     if exchange.placement().group().is_none() {
         return Ok(());
     }

@@ -25,7 +25,7 @@ use crate::tcp::RelayId;
 use crate::transport::Role;
 use crate::transport::clock::LoopTime;
 use crate::transport::quic::QuicRole;
-use crate::upstreams::placement::PinnedTable;
+use crate::upstreams::placement::{PinnedTable, Placement};
 use crate::worker::data_plane::DataPlane;
 
 /// In a failover, requests at the previous backend get this many microseconds from their start.
@@ -243,24 +243,29 @@ impl Causes {
         if self.rebalancers.is_empty() || !plane.is_long(key) {
             return;
         }
-        let placement = match plane.cx.conns.find_role(key) {
-            Some(Role::Relay(side)) => plane
-                .relays
-                .find_mut(side.relay)
-                .map(|relay| &mut relay.placement),
-            Some(Role::Client(client)) => {
-                let exchange = client.exchange.and_then(|id| plane.http.exchange_mut(id));
-                exchange.map(|exchange| exchange.placement_mut())
+        let worker = plane.cx.worker;
+        match plane.cx.conns.find_role(key) {
+            Some(Role::Relay(side)) => {
+                if let Some(relay) = plane.relays.find_mut(side.relay)
+                    && self.rebalances(&relay.placement)
+                {
+                    relay.placement.count_as_long(worker);
+                }
             }
-            _ => None,
-        };
-        if let Some(placement) = placement
-            && placement
-                .group()
-                .is_some_and(|group| self.rebalancers.contains_key(&group.slot))
-        {
-            placement.count_as_long(plane.cx.worker);
+            Some(Role::Client(client)) => {
+                if let Some(exchange) = client.exchange.and_then(|id| plane.http.exchange_mut(id))
+                    && self.rebalances(exchange.placement())
+                {
+                    exchange.attempts_mut().count_as_long(worker);
+                }
+            }
+            _ => {}
         }
+    }
+
+    fn rebalances(&self, placement: &Placement) -> bool {
+        let group = placement.group();
+        group.is_some_and(|group| self.rebalancers.contains_key(&group.slot))
     }
 
     /// Returns when and how a connection goes, if it has to.
