@@ -48,7 +48,7 @@ pub enum HostAddress {
 
 /// An IP network in CIDR notation, such as `10.0.0.0/8`, or a single address. The address of
 /// [`UNIX_CLIENT`] is written as `unix:`, as in nginx.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Network {
     /// An address in the network.
     pub address: IpAddr,

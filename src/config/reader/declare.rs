@@ -265,6 +265,14 @@ pub(crate) trait Field: Sized {
     /// Returns the value as it is printed; `None` if the key is omitted.
     fn show(&self, names: &Names<'_>) -> Option<Shown>;
 
+    /// Returns the one spelling that all equal values have.
+    fn identity(&self) -> Option<String> {
+        Some(match self.show(&Names::default())?.into_value() {
+            toml::Value::String(text) => text,
+            value => value.to_string(),
+        })
+    }
+
     /// Returns the value that replaces an invalid one, so that reading can continue.
     fn placeholder() -> Self;
 
@@ -535,8 +543,7 @@ impl<T: Field> Field for Option<T> {
 }
 
 /// Maximum length of a list whose elements are compared one by one, to find those that are listed
-/// twice. The elements of a longer list are printed and looked up in a set, which is slower for
-/// short lists.
+/// twice. The elements of a longer list are looked up in a set, which is slower for short lists.
 const COMPARED_MAX: usize = 64;
 
 /// A list. A single text or inline table is read as a list with one element.
@@ -562,7 +569,7 @@ impl<T: Field + PartialEq> Field for Vec<T> {
             return None;
         }
         let mut list = Vec::new();
-        let mut printed = HashSet::new();
+        let mut identities = HashSet::new();
         for item in items {
             let Some(element) = T::read(item, rule, reader) else {
                 // The placeholder keeps later elements at their positions, which the checks of the
@@ -577,7 +584,7 @@ impl<T: Field + PartialEq> Field for Vec<T> {
             } else if items.len() <= COMPARED_MAX {
                 list.contains(&element)
             } else {
-                !printed.insert(format!("{:?}", element.show(&Names::default())))
+                !identities.insert(element.identity())
             };
             if is_known {
                 let what = match item.shown_text() {

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use super::declare::{Key, Section as _, Shape};
-use super::problem::{Reader, UNKNOWN_KEY, nearest};
+use super::problem::{Reader, nearest};
 use super::removed_keys::{self, REMOVED_KEY};
 use super::value::{Data, Place, TableEntry, Value};
 use crate::Config;
@@ -246,7 +246,7 @@ pub(super) fn note_unknown(
     reader: &mut Reader<'_>,
 ) {
     if reader.is_full() {
-        return reader.wrong_key(entry, UNKNOWN_KEY, "");
+        return reader.unknown_key(entry, "");
     }
     let section = reader.section();
     if let Some(fix) = removed_keys::fix(&format!("{section}.{}", entry.key)) {
@@ -293,7 +293,7 @@ pub(super) fn note_unknown(
         let names: Vec<&str> = current_names(keys).collect();
         format!("use one of the known keys: {}", names.join(", "))
     };
-    reader.wrong_key(entry, UNKNOWN_KEY, fix);
+    reader.unknown_key(entry, fix);
 }
 
 /// Returns the path of the key that an unknown key in `section` probably stands for. In this order:

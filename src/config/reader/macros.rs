@@ -21,7 +21,7 @@ pub(crate) mod names {
 macro_rules! section {
     (
         $(#[doc = $about:literal])*
-        $(#[derive($derived:ident)])?
+        $(#[derive($($derived:ident),+)])?
         $visible:vis struct $name:ident $(($inline:ident))? {
             $(
                 $(#[doc = $doc:literal])*
@@ -40,7 +40,7 @@ macro_rules! section {
         $(, false $off:expr)?
     ) => {
         $(#[doc = $about])*
-        #[derive(Clone, $($derived,)? Debug, PartialEq)]
+        #[derive(Clone, $($($derived,)+)? Debug, PartialEq)]
         $visible struct $name {
             $($(#[doc = $doc])* $visible $field: $type,)*
         }

@@ -48,6 +48,8 @@ pub enum ProblemKind {
     },
     /// No certificate has this name.
     UnknownCertificate(String),
+    /// The section has no key with this name.
+    UnknownKey,
     /// Earlier routes take all requests of this route.
     UnreachableRoute,
     /// The shard rule with this name, or a route of this site, depends on a header that it cannot
@@ -179,8 +181,6 @@ impl Note {
         }
     }
 }
-
-pub(super) const UNKNOWN_KEY: &str = "unknown key";
 
 /// Keys that checks require, each with those that can make it unnecessary.
 const REPLACING_KEYS: [(&str, &str); 11] = [
@@ -322,7 +322,8 @@ impl<'v> Reader<'v> {
     fn unread_in(&self, outer: Place) -> impl Iterator<Item = Place> {
         self.errors
             .iter()
-            .filter(|note| note.stage == ReadingStage::Keys && note.kind == ProblemKind::Other)
+            .filter(|note| note.stage == ReadingStage::Keys)
+            .filter(|note| matches!(note.kind, ProblemKind::UnknownKey | ProblemKind::Other))
             .map(|note| note.place)
             .filter(move |place| outer.contains(*place))
     }
@@ -402,9 +403,12 @@ impl<'v> Reader<'v> {
 
     /// Records an error in the key itself rather than in its value.
     pub fn wrong_key(&mut self, entry: &TableEntry<'_>, what: &str, fix: impl Into<String>) {
-        let mut place = entry.value.place;
-        place.start = entry.start;
-        self.error(place, what, fix);
+        self.error(entry.place(), what, fix);
+    }
+
+    pub(super) fn unknown_key(&mut self, entry: &TableEntry<'_>, fix: impl Into<String>) {
+        let what = "unknown key".to_owned();
+        self.error_of_kind(ProblemKind::UnknownKey, entry.place(), what, fix);
     }
 
     /// Notes which key was meant by an unknown one. The meant key is then not reported as missing,
@@ -519,7 +523,7 @@ impl<'v> Reader<'v> {
                 .filter(|other| {
                     other.stage == ReadingStage::Keys && note.place.contains(other.place)
                 })
-                .all(|other| other.what == UNKNOWN_KEY)
+                .all(|other| other.kind == ProblemKind::UnknownKey)
             && !self
                 .meant
                 .iter()

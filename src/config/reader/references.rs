@@ -202,6 +202,10 @@ macro_rules! reference {
                 ))
             }
 
+            fn identity(&self) -> Option<String> {
+                Some(self.0.to_string())
+            }
+
             fn placeholder() -> Self {
                 $name(0)
             }

@@ -80,6 +80,17 @@ pub struct TableEntry<'v> {
     pub value: Value<'v>,
 }
 
+impl TableEntry<'_> {
+    /// Returns the place of the key together with its value.
+    pub(super) fn place(&self) -> Place {
+        let start = self.start;
+        Place {
+            start,
+            ..self.value.place
+        }
+    }
+}
+
 /// An object of the API: a section that can be changed on its own.
 pub struct Object<'o> {
     /// The path of the object, for messages.

@@ -45,6 +45,13 @@ impl ShardConfig {
     /// Returns why the keys of this rule cannot be rebalanced; `None` if they can.
     #[must_use]
     pub fn rebalancing_obstacle(&self) -> Option<&'static str> {
+        let has_credential = self.key.iter().any(|key| is_credential(&key.source));
+        self.placement_obstacle()
+            .or(has_credential.then_some(CREDENTIALS))
+    }
+
+    /// Returns why the way in which this rule places keys permits no rebalancing.
+    fn placement_obstacle(&self) -> Option<&'static str> {
         let ShardFunction::Hash(hash) = &self.function else {
             return Some("only the keys of a hash can be rebalanced");
         };
@@ -56,8 +63,6 @@ impl ShardConfig {
             Some("a hash with bounded_load cannot be rebalanced, as its keys have no fixed group")
         } else if sources.any(|source| matches!(source, ShardKeySource::Random(_))) {
             Some("random keys cannot be rebalanced")
-        } else if self.key.iter().any(|key| is_credential(&key.source)) {
-            Some(CREDENTIALS)
         } else {
             None
         }
@@ -91,13 +96,9 @@ pub(super) fn check_rebalance(shard: &ShardConfig, keys: &Value<'_>, reader: &mu
     }
     if let (Some(written), Some(what)) = (keys.get("rebalance"), shard.rebalancing_obstacle()) {
         let fix = "remove it, or change the rule";
+        let mut sources = shard.key.iter().map(|key| &key.source);
         // A name is only an indication, and stores may have such rules. They move no keys.
-        if what == CREDENTIALS
-            && !shard
-                .key
-                .iter()
-                .any(|key| is_standard_credential(&key.source))
-        {
+        if shard.placement_obstacle().is_none() && !sources.any(is_standard_credential) {
             reader.warning(written.place, what, fix);
         } else {
             reader.error(written.place, what, fix);

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use regex::bytes::Regex;
 
-use super::unreachable_routes::condition_strings;
+use super::unreachable_routes::other_conditions;
 use crate::reader::fields::HIDDEN;
 use crate::reader::problem::Reader;
 use crate::reader::regex_text::{compile_regex, literal_beginning};
@@ -262,7 +262,7 @@ fn excludes(route: &RouteConfig, other: &RouteConfig) -> bool {
         let excluded = not.as_route();
         let is_same_host = excluded.hosts.is_empty() || excluded.hosts == other.hosts;
         let is_same_method = excluded.methods.is_empty() || excluded.methods == other.methods;
-        if !is_same_host || !is_same_method || !condition_strings(&excluded).is_empty() {
+        if !is_same_host || !is_same_method || !other_conditions(&excluded).is_empty() {
             continue;
         }
         if !has_paths(&excluded) {

@@ -35,7 +35,7 @@ use crate::sections::listener::DestinationRef;
 use crate::sections::node::buffer::BufferLimit;
 use crate::sections::rate_limit::RateLimit;
 use crate::sections::rules::{RequestRules, ResponseRules};
-use crate::sections::site::unreachable_routes::{self, condition_strings};
+use crate::sections::site::unreachable_routes::{self, other_conditions};
 use crate::sections::tls::CertificateField;
 
 /// Maximum length of a path pattern.
@@ -161,6 +161,7 @@ one_of! {
 
 section! {
     /// Requests that a route leaves to later ones, by the same conditions.
+    #[derive(Eq, Hash)]
     pub struct ExcludedRequests (inline) {
         /// Hosts to exclude.
         hosts["host"]: Vec<HostPattern>, distinct 4096, like "api.example.org";
@@ -193,6 +194,7 @@ section! {
 }
 
 section! {
+    #[derive(Eq, Hash)]
     pub struct HeaderCondition (inline) {
         /// Name of the header; letter case does not matter.
         name: Arc<str>, as header_name, like "x-beta";
@@ -202,6 +204,7 @@ section! {
 }
 
 section! {
+    #[derive(Eq, Hash)]
     pub struct CertificateCondition (inline) {
         /// The part that is tested.
         field: CertificateField = CertificateField::Subject;
@@ -212,6 +215,7 @@ section! {
 }
 
 section! {
+    #[derive(Eq, Hash)]
     pub struct QueryCondition (inline) {
         /// Name of the parameter.
         name: Arc<str>, as parameter_name, like "version";
@@ -221,6 +225,7 @@ section! {
 }
 
 section! {
+    #[derive(Eq, Hash)]
     pub struct TargetCondition (inline) {
         /// The part that is tested. The query begins after the "?", and is absent without one.
         part: TargetPart = TargetPart::All;
@@ -302,17 +307,6 @@ impl HostPattern {
     }
 }
 
-impl HeaderTest {
-    /// Returns the text that values are compared with, even if it is a secret.
-    pub(super) fn expose(&self) -> &str {
-        match self {
-            HeaderTest::Value(text) | HeaderTest::Prefix(text) => text,
-            HeaderTest::Regex(text) => text,
-            HeaderTest::Present(_) => "",
-        }
-    }
-}
-
 impl RouteAction {
     /// Returns the destination of the requests; `None` if weir responds to them itself.
     #[must_use]
@@ -368,7 +362,7 @@ impl RouteConfig {
             && self.path_prefix.is_empty()
             && self.path_regex.is_empty()
             && self.methods.is_empty()
-            && condition_strings(self).is_empty()
+            && other_conditions(self).is_empty()
     }
 }
 

@@ -9,11 +9,13 @@ use std::hash::Hash;
 use std::iter;
 use std::sync::Arc;
 
+use crate::reader::address::Network;
 use crate::reader::problem::{ProblemKind, Reader};
 use crate::reader::value::{Place, Value};
 use crate::sections::site::SiteConfig;
 use crate::sections::site::route::{
-    ExcludedRequests, HeaderTest, HostPattern, RouteAction, RouteConfig,
+    CertificateCondition, ExcludedRequests, HeaderCondition, HostPattern, QueryCondition,
+    RouteAction, RouteConfig, TargetCondition,
 };
 
 /// Maximum number of lookups to compare the routes of a configuration; further routes are not
@@ -27,6 +29,18 @@ enum PathPattern {
     Exact(String),
     Prefix(String),
     Regex(String),
+}
+
+/// A condition of a route besides host, path and method.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) enum OtherCondition {
+    Header(HeaderCondition),
+    Query(QueryCondition),
+    Target(TargetCondition),
+    Certificate(CertificateCondition),
+    Not(Box<ExcludedRequests>),
+    Clients(Vec<Network>),
+    Names(Vec<HostPattern>),
 }
 
 /// Numbers for the values of a condition, in the order in which they were first seen.
@@ -45,7 +59,9 @@ struct EarlierMatches {
     hosts: Numbers<HostPattern>,
     paths: Numbers<PathPattern>,
     methods: Numbers<Arc<str>>,
-    others: Numbers<Vec<String>>,
+    single_others: Numbers<OtherCondition>,
+    /// The numbers of all other conditions of a route, sorted because their order does not matter.
+    others: Numbers<Vec<u32>>,
     combinations: HashMap<Combination, Taker>,
 }
 
@@ -128,10 +144,14 @@ impl<T: Clone + Eq + Hash> Numbers<T> {
             let known = asked
                 .filter_map(|pattern| self.0.get(&pattern).copied())
                 .collect();
-            let next = u32::try_from(self.0.len()).unwrap_or(u32::MAX);
-            (*self.0.entry(pattern.cloned()).or_insert(next), known)
+            (self.number(pattern.cloned()), known)
         });
         numbered.collect()
+    }
+
+    fn number(&mut self, value: Option<T>) -> u32 {
+        let next = u32::try_from(self.0.len()).unwrap_or(u32::MAX);
+        *self.0.entry(value).or_insert(next)
     }
 }
 
@@ -145,7 +165,11 @@ impl EarlierMatches {
         is_default: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Taker> {
-        let written = condition_strings(route);
+        let mut written: Vec<u32> = other_conditions(route)
+            .into_iter()
+            .map(|condition| self.single_others.number(Some(condition)))
+            .collect();
+        written.sort_unstable();
         let others = if written.is_empty() {
             vec![]
         } else {
@@ -236,56 +260,22 @@ fn path_patterns(route: &RouteConfig) -> Vec<PathPattern> {
     exact.chain(prefixes).chain(expressions).collect()
 }
 
-/// Returns the conditions of a route besides host, path and method as strings, sorted because their
-/// order in the file does not matter.
-pub(crate) fn condition_strings(route: &RouteConfig) -> Vec<String> {
-    let RouteConfig {
-        headers,
-        client_certificate,
-        query,
-        target,
-        client_address,
-        sni,
-        not,
-        ..
-    } = route;
-    let clients = (!client_address.is_empty()).then(|| format!("{client_address:?}"));
-    let names = (!sni.is_empty()).then(|| format!("{sni:?}"));
-    let certificate = client_certificate
-        .iter()
-        .map(|condition| format!("{condition:?}"));
-    let all = headers
-        .iter()
-        .map(|header| format!("{header:?} {}", header.test.expose()))
-        .chain(
-            query
-                .iter()
-                .map(|parameter| format!("{parameter:?} {}", parameter.test.expose())),
-        )
-        .chain(
-            target
-                .iter()
-                .map(|condition| format!("{condition:?} {}", condition.test.expose())),
-        )
-        .chain(clients)
-        .chain(names)
-        .chain(certificate)
-        .chain(
-            not.iter()
-                .map(|not| format!("not {not:?} {:?}", tested_strings(not))),
-        );
-    let mut sorted: Vec<String> = all.collect();
-    sorted.sort_unstable();
-    sorted
-}
-
-/// Returns the strings that conditions compare with, of which `Debug` hides the secret ones.
-fn tested_strings(excluded: &ExcludedRequests) -> Vec<&str> {
-    let headers = excluded.headers.iter().map(|header| &header.test);
-    let query = excluded.query.iter().map(|parameter| &parameter.test);
-    let target = excluded.target.iter().map(|condition| &condition.test);
-    let tests = headers.chain(query).chain(target);
-    tests.map(HeaderTest::expose).collect()
+/// Returns the conditions of a route besides host, path and method.
+pub(crate) fn other_conditions(route: &RouteConfig) -> Vec<OtherCondition> {
+    use OtherCondition::{Certificate, Clients, Header, Names, Not, Query, Target};
+    let mut all = Vec::new();
+    all.extend(route.headers.iter().cloned().map(Header));
+    all.extend(route.query.iter().cloned().map(Query));
+    all.extend(route.target.iter().cloned().map(Target));
+    all.extend(route.client_certificate.iter().cloned().map(Certificate));
+    all.extend(route.not.iter().cloned().map(Box::new).map(Not));
+    if !route.client_address.is_empty() {
+        all.push(Clients(route.client_address.clone()));
+    }
+    if !route.sni.is_empty() {
+        all.push(Names(route.sni.clone()));
+    }
+    all
 }
 
 /// Returns every host pattern that matches all that `host` matches, including `host` itself.

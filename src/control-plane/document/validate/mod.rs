@@ -85,7 +85,8 @@ fn missing_object(kind: &ProblemKind) -> Option<ObjectPath> {
             .find(|(key, _)| key == list)
             .map(|(_, family)| family.member(name)),
         ProblemKind::UnknownCertificate(name) => Some(Family::Certificates.member(name)),
-        ProblemKind::UnreachableRoute
+        ProblemKind::UnknownKey
+        | ProblemKind::UnreachableRoute
         | ProblemKind::ClosedRoute { .. }
         | ProblemKind::UnusedGroup(_)
         | ProblemKind::UnusedShard(_)
