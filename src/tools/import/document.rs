@@ -1,7 +1,7 @@
 //! The new configuration as sections and keys, each with the directive that it comes from, and its
 //! text.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::{self, Display, Write as _};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
@@ -69,12 +69,11 @@ impl TomlKeys {
     }
 
     /// Adds a value in TOML to a list, instead of an earlier one for the same `item`.
-    pub(crate) fn put(&mut self, name: Key, item: &str, value: String, from: DirectiveId) {
-        let item = Some(item.to_owned());
+    pub(crate) fn put(&mut self, name: Key, item: &str, value: impl Display, from: DirectiveId) {
         self.insert(TomlKey {
             name,
-            value,
-            item,
+            value: value.to_string(),
+            item: Some(item.to_owned()),
             from,
         });
     }
@@ -119,6 +118,37 @@ impl TomlKeys {
     pub(crate) fn request_header_changes(&self, name: &str) -> impl Iterator<Item = &TomlKey> {
         let keys = self.0.iter();
         keys.filter(move |key| key.changed_header() == Some((MessageSide::Request, name)))
+    }
+}
+
+/// An inline table of TOML, whose keys keep their order.
+#[derive(Clone, Default)]
+pub(crate) struct InlineTable(Vec<String>);
+
+impl InlineTable {
+    /// Creates a table with one key, whose value is in TOML.
+    pub(crate) fn new(key: impl Display, value: impl Display) -> InlineTable {
+        InlineTable::default().with(key, value)
+    }
+
+    /// Adds a key whose value is in TOML.
+    pub(crate) fn with(mut self, key: impl Display, value: impl Display) -> InlineTable {
+        self.0.push(format!("{key} = {value}"));
+        self
+    }
+
+    /// Adds a key, if it has a value.
+    pub(crate) fn with_some(self, key: &str, value: Option<impl Display>) -> InlineTable {
+        match value {
+            Some(value) => self.with(key, value),
+            None => self,
+        }
+    }
+}
+
+impl Display for InlineTable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{{ {} }}", self.0.join(", "))
     }
 }
 
@@ -305,6 +335,11 @@ pub(crate) fn quoted_with_variables(text: &str) -> String {
     serde_json::Value::from(text)
         .to_string()
         .replace('\u{7f}', "\\u007f")
+}
+
+/// Returns a list of values in TOML.
+pub(crate) fn array(items: impl IntoIterator<Item = String>) -> String {
+    format!("[{}]", Vec::from_iter(items).join(", "))
 }
 
 /// Returns a string of TOML that stands for the content of a file.

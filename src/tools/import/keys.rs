@@ -3,10 +3,13 @@
 //! Strings with variables arrive here as weir writes them, and may also have {server_port},
 //! {request_uri} (path and query), {path} and {query} (with its question mark).
 
+use std::fmt::Display;
 use std::path::Path;
 
 use crate::directive::OldDirective;
-use crate::document::{TomlKey, TomlKeys, duration, quoted, quoted_with_variables, size};
+use crate::document::{
+    InlineTable, TomlKey, TomlKeys, duration, quoted, quoted_with_variables, size,
+};
 use crate::files;
 use crate::key::Key;
 use crate::report::{DirectiveId, Fidelity, ImportReport, is_among};
@@ -41,7 +44,7 @@ impl HeaderChange {
 }
 
 pub(crate) fn fixed_response(status: u16, from: DirectiveId) -> TomlKeys {
-    TomlKeys::one(Key::Return, format_args!("{{ status = {status} }}"), from)
+    TomlKeys::one(Key::Return, InlineTable::new("status", status), from)
 }
 
 /// Adds the keys for sessions whose id is in the header or cookie `name`.
@@ -62,11 +65,15 @@ pub(crate) fn named_sessions(
 }
 
 pub(crate) fn page(status: u16, body: &str, kind: Option<&str>, from: DirectiveId) -> TomlKeys {
-    let kind = kind.map_or(String::new(), |kind| {
-        format!(", content_type = {}", quoted(kind))
-    });
-    let table = format!("{{ status = {status}, body = {body}{kind} }}");
+    let table = page_table(status, body, kind.map(quoted));
     TomlKeys::one(Key::Return, table, from)
+}
+
+/// Returns the table of a page, whose values are in TOML.
+pub(crate) fn page_table(status: impl Display, body: &str, kind: Option<String>) -> InlineTable {
+    InlineTable::new("status", status)
+        .with("body", body)
+        .with_some("content_type", kind)
 }
 
 /// Adds the keys of a later rule to those of a route. weir removes, then sets, then adds headers,
@@ -263,11 +270,11 @@ pub(crate) fn redirect(
     Some(TomlKeys::one(Key::Redirect, table, from))
 }
 
-fn redirect_table(status: u16, url: &str, pattern: Option<&str>) -> Option<String> {
+fn redirect_table(status: u16, url: &str, pattern: Option<&str>) -> Option<InlineTable> {
     if !has_only(url, "scheme host http_* server_port request_uri path query") {
         return None;
     }
-    let mut table = format!("{{ status = {status}");
+    let mut table = InlineTable::new("status", status);
     let mut target = url;
     if let Some((scheme, rest)) = url.split_once("://")
         && !url.starts_with('/')
@@ -279,7 +286,9 @@ fn redirect_table(status: u16, url: &str, pattern: Option<&str>) -> Option<Strin
         if host.is_empty() {
             return None;
         }
-        table += &format!(", scheme = {}, host = {}", quoted(scheme), quoted(host));
+        table = table
+            .with("scheme", quoted(scheme))
+            .with("host", quoted(host));
     } else if url.starts_with("//") || !url.starts_with(['/', '{', '$']) {
         return None;
     }
@@ -303,20 +312,21 @@ fn redirect_table(status: u16, url: &str, pattern: Option<&str>) -> Option<Strin
         if !has_only(&with, "host http_* server_port") {
             return None;
         }
-        table += &format!(
-            ", replace_path = {{ {kind} = {}, with = {} }}",
-            quoted(pattern),
-            quoted(&with)
-        );
+        table = table.with("replace_path", replacement_table(kind, pattern, &with));
     }
     // Otherwise a request that is already at the new address would pass on to later routes.
-    Some(table + ", always = true }")
+    Some(table.with("always", true))
 }
 
 /// Returns the key that replaces a path in which `pattern` matches.
 pub(crate) fn replace_path(pattern: &str, with: &str, from: DirectiveId) -> TomlKeys {
-    let table = format!("{{ regex = {}, with = {} }}", quoted(pattern), quoted(with));
+    let table = replacement_table("regex", pattern, with);
     TomlKeys::one(Key::RequestReplacePath, table, from)
+}
+
+/// Returns the table that replaces a `prefix` or the match of a `regex`.
+pub(crate) fn replacement_table(kind: &str, old: &str, with: &str) -> InlineTable {
+    InlineTable::new(kind, quoted(old)).with("with", quoted(with))
 }
 
 /// The longest timeout of weir, in milliseconds.

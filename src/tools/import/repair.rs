@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, HashSet};
 
 use weir_config::{Config, Problem, ProblemKind, RouteConfig, Source};
 
-use crate::document::{PrintedSections, SectionKind, TomlKey, TomlKeys, TomlSection};
+use crate::document::{
+    InlineTable, PrintedSections, SectionKind, TomlKey, TomlKeys, TomlSection, quoted,
+};
 use crate::files;
 use crate::key::Key;
 use crate::keys::{CLOSED, fixed_response};
@@ -111,7 +113,7 @@ fn check_placeholders_are_reached(sections: &[TomlSection]) -> Result<(), Placed
         // With a condition of its own, a placeholder covers no other route.
         if section.kind == SectionKind::Placeholder {
             let name = format!("placeholder-{index}");
-            let table = format!("{{ name = \"{name}\", present = true }}");
+            let table = InlineTable::new("name", quoted(&name)).with("present", true);
             section.keys.put(Key::Query, &name, table, section.from);
         }
     }

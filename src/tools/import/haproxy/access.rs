@@ -6,7 +6,7 @@ use super::acl::{AclReader, RuleCondition, StatefulTest};
 use super::fetch::{Fetch, SampleCall};
 use super::userlist::users;
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, duration, quoted};
+use crate::document::{InlineTable, TomlKeys, duration, quoted};
 use crate::key::Key;
 use crate::keys::{CLOSED, FORBIDDEN};
 use crate::model::UniqueNames;
@@ -41,7 +41,7 @@ pub(super) fn authentication(
         return ProxyRule::placeholder(possible, FORBIDDEN, from);
     };
     let realm = quoted(line.after("realm").unwrap_or(acls.proxy.name()));
-    let table = format!("{{ realm = {realm}, users = {} }}", quoted(&users));
+    let table = InlineTable::new("realm", realm).with("users", quoted(&users));
     let keys = TomlKeys::one(Key::BasicAuth, table, from);
     ProxyRule::guard(condition.usual, RuleEffect::Change(keys), from)
 }
@@ -116,15 +116,18 @@ pub(super) fn limit(
     let sample = acls.sample(tracked, track.id);
     let name = quoted(&sample.call.argument);
     let key = match (sample.fetch, &sample.converters[..]) {
-        (Fetch::ClientAddress, []) => String::new(),
-        (Fetch::HeaderValue | Fetch::HeaderLine, []) => format!(", key = {{ header = {name} }}"),
-        (Fetch::Parameter, []) => format!(", key = {{ query = {name} }}"),
+        (Fetch::ClientAddress, []) => None,
+        (Fetch::HeaderValue | Fetch::HeaderLine, []) => Some(InlineTable::new("header", name)),
+        (Fetch::Parameter, []) => Some(InlineTable::new("query", name)),
         _ => return None,
     };
     let zone = quoted(&UniqueNames::default().claim(&format!("{}-{limit}", owner.name())));
-    let value = format!("{{ zone = {zone}, requests = {limit}, per = {per}{key} }}");
+    let value = InlineTable::new("zone", zone)
+        .with("requests", limit)
+        .with("per", per)
+        .with_some("key", key);
     let mut keys = TomlKeys::default();
-    keys.put(Key::RateLimit, &value.clone(), value, from);
+    keys.put(Key::RateLimit, &value.to_string(), value, from);
 
     let report = acls.file.report;
     report.carried(track.id);

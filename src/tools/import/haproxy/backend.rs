@@ -6,7 +6,7 @@ use weir_nginx::milliseconds;
 use super::server::ServerKeys;
 use super::{HaproxyFile, ProxySection, check};
 use crate::directive::OldDirective;
-use crate::document::{SectionKind, TomlKey, TomlKeys, TomlSection, duration, quoted};
+use crate::document::{InlineTable, SectionKind, TomlKey, TomlKeys, TomlSection, duration, quoted};
 use crate::files;
 use crate::key::Key;
 use crate::keys;
@@ -167,19 +167,16 @@ fn policy(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
         "leastconn" => ("least_connections", None),
         "random" => ("least_request", None),
         "source" => ("rendezvous", None),
-        "uri" if line.has("whole") => ("rendezvous", Some("url = true".to_owned())),
-        "uri" => ("rendezvous", Some("path = true".to_owned())),
+        "uri" if line.has("whole") => ("rendezvous", Some(InlineTable::new("url", true))),
+        "uri" => ("rendezvous", Some(InlineTable::new("path", true))),
         "url_param" => (
             "rendezvous",
-            Some(format!("query = {}", quoted(line.word(2)))),
+            Some(InlineTable::new("query", quoted(line.word(2)))),
         ),
-        "hdr" => (
-            "rendezvous",
-            Some(format!(
-                "header = {}",
-                quoted(argument.trim_end_matches(')'))
-            )),
-        ),
+        "hdr" => {
+            let name = quoted(argument.trim_end_matches(')'));
+            ("rendezvous", Some(InlineTable::new("header", name)))
+        }
         _ => {
             return proxy.report.missing(
                 line.id,
@@ -189,7 +186,7 @@ fn policy(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
     };
     keys.set_text(Key::Policy, policy, line.id);
     if let Some(key) = key {
-        keys.set(Key::HashOn, format_args!("{{ {key} }}"), line.id);
+        keys.set(Key::HashOn, key, line.id);
     }
     if policy == "rendezvous" {
         proxy.report.different(

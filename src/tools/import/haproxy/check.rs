@@ -2,7 +2,7 @@
 
 use super::ProxySection;
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, quoted};
+use crate::document::{InlineTable, TomlKeys, quoted};
 use crate::key::Key;
 use crate::keys;
 use crate::report::{DirectiveId, ImportReport};
@@ -32,7 +32,7 @@ pub(super) fn add_keys(proxy: &ProxySection<'_>, is_tcp: bool, keys: &mut TomlKe
             "pgsql-check" => database_check("postgresql", line, keys),
             "redis-check" => {
                 let step = r#"{ send = "PING\r\n", expect = "PONG" }"#;
-                keys.put(Key::CheckDialogue, "", step.to_owned(), line.id);
+                keys.put(Key::CheckDialogue, "", step, line.id);
             }
             "external-check" => proxy.report.missing(line.id, ONLY_CONNECTS),
             _ => proxy.report.different(line.id, ONLY_CONNECTS),
@@ -90,10 +90,10 @@ fn dialogue(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
             }
             ("comment", _) => continue,
             ("send", text) if !text.to_ascii_uppercase().starts_with("AUTH") => {
-                format!("send = {}", quoted(text))
+                InlineTable::new("send", quoted(text))
             }
-            ("expect", "string") => format!("expect = {}", quoted(&regex::escape(text))),
-            ("expect", "rstring") => format!("expect = {}", quoted(text)),
+            ("expect", "string") => InlineTable::new("expect", quoted(&regex::escape(text))),
+            ("expect", "rstring") => InlineTable::new("expect", quoted(text)),
             _ => {
                 let note = "this step is left out; see dialogue in [group.check], which takes \
                             passwords as secret";
@@ -101,12 +101,7 @@ fn dialogue(proxy: &ProxySection<'_>, keys: &mut TomlKeys) {
                 continue;
             }
         };
-        keys.put(
-            Key::CheckDialogue,
-            &index.to_string(),
-            format!("{{ {step} }}"),
-            line.id,
-        );
+        keys.put(Key::CheckDialogue, &index.to_string(), step, line.id);
     }
 }
 

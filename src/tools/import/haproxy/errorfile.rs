@@ -2,7 +2,7 @@
 
 use super::{HaproxyFile, ProxySection};
 use crate::directive::OldDirective;
-use crate::document::quoted;
+use crate::document::{InlineTable, quoted};
 use crate::report::DirectiveId;
 use crate::{files, keys};
 
@@ -79,16 +79,9 @@ impl ErrorFile {
     }
 
     /// Returns the page as an item of `error_page`.
-    pub(super) fn table(&self) -> String {
-        let mut table = format!(
-            "{{ status = {}, body = {}",
-            self.error,
-            quoted(&self.response.body)
-        );
-        if let Some(kind) = &self.response.content_type {
-            table += &format!(", content_type = {}", quoted(kind));
-        }
-        table + " }"
+    pub(super) fn table(&self) -> InlineTable {
+        let kind = self.response.content_type.as_deref().map(quoted);
+        keys::page_table(self.error, &quoted(&self.response.body), kind)
     }
 }
 

@@ -7,7 +7,7 @@ use super::fetch::SampleCall;
 use super::format;
 use super::rewrite::shift_groups;
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, quoted};
+use crate::document::{InlineTable, TomlKeys, array, quoted};
 use crate::key::{Key, MessageSide};
 use crate::keys::{self, HEADER_VARIABLES, HeaderChange, has_only};
 
@@ -128,15 +128,10 @@ fn replace(
     if !has_only(&with, HEADER_VARIABLES) {
         return None;
     }
-    let replacement = format!("regex = {}, with = {}", quoted(regex), quoted(&with));
     let mut keys = TomlKeys::default();
     if acls.side == MessageSide::Response && name == "location" {
-        keys.put(
-            Key::ResponseReplaceLocation,
-            regex,
-            format!("{{ {replacement} }}"),
-            from,
-        );
+        let table = keys::replacement_table("regex", regex, &with);
+        keys.put(Key::ResponseReplaceLocation, regex, table, from);
         return Some(keys);
     }
     let report = acls.file.report;
@@ -153,7 +148,9 @@ fn replace(
         MessageSide::Request => Key::RequestReplaceHeader,
         MessageSide::Response => Key::ResponseReplaceHeader,
     };
-    let table = format!("{{ name = {}, {replacement} }}", quoted(name));
+    let table = InlineTable::new("name", quoted(name))
+        .with("regex", quoted(regex))
+        .with("with", quoted(&with));
     keys.put(key, &format!("{name}:{table}"), table, from);
     // Otherwise weir would change the path in it a second time.
     if name == "destination" {
@@ -177,17 +174,13 @@ pub(super) fn cors(line: &OldDirective, arguments: &[&str]) -> Option<TomlKeys> 
             allowed.extend(["http", "https"].map(|scheme| format!("{scheme}://{wildcard}{host}")));
         }
     }
-    let table = format!(
-        "{{ origins = {}, methods = {}, headers = {} }}",
-        list(&allowed.join(",")),
-        list(methods),
-        list(rest.first().unwrap_or(&"*")),
-    );
+    let table = InlineTable::new("origins", list(&allowed.join(",")))
+        .with("methods", list(methods))
+        .with("headers", list(rest.first().unwrap_or(&"*")));
     Some(TomlKeys::one(Key::Cors, table, line.id))
 }
 
 /// Converts a comma-separated list to TOML.
 fn list(text: &str) -> String {
-    let items: Vec<String> = text.split(',').map(|item| quoted(item.trim())).collect();
-    format!("[{}]", items.join(", "))
+    array(text.split(',').map(|item| quoted(item.trim())))
 }

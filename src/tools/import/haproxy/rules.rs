@@ -7,7 +7,7 @@ use super::acl::AclReader;
 use super::actions::ActionReader;
 use super::errorfile::error_pages;
 use super::{HaproxyFile, ProxySection, backend, bind};
-use crate::document::{TomlKeys, quoted};
+use crate::document::{InlineTable, TomlKeys, array, quoted};
 use crate::key::{Key, MessageSide};
 use crate::keys::{self, CLOSED, HeaderChange, fixed_response};
 use crate::model::{OldLogTarget, Translation, VirtualServer};
@@ -257,7 +257,7 @@ fn settings(file: &HaproxyFile<'_>, proxy: &ProxySection<'_>) -> TomlKeys {
         }
         types.sort();
         types.dedup();
-        let table = format!("{{ types = [{}] }}", types.join(", "));
+        let table = InlineTable::new("types", array(types.clone())).to_string();
         let value = if types.is_empty() { "true" } else { &table };
         keys.set(Key::Compression, value, algorithm.id);
     }

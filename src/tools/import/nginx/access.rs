@@ -7,7 +7,7 @@ use super::place::{PlaceContent, RequestPlace};
 use super::scope::NginxScope;
 use super::{NginxImport, auth_request, descendants, parse, real_ip, table, upstream, variables};
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, file_content, quoted};
+use crate::document::{InlineTable, TomlKeys, file_content, quoted};
 use crate::key::Key;
 use crate::keys::FORBIDDEN;
 use crate::model::UniqueNames;
@@ -166,18 +166,20 @@ fn basic_auth<'a>(
         }
     };
     let content = file_content(&import.directory.find(&path));
-    let header = user_header(destination).map_or(String::new(), |header| {
+    let header = user_header(destination).map(|header| {
         if realm.word(1).contains('$') || scope.is_set_to("satisfy", "any") {
             scope.report.different(header.id, table::UNVERIFIED_USER);
         }
         scope.report.different(header.id, table::SITE_WIDE_HEADER);
-        format!(", user_header = {}", quoted(header.word(1)))
+        quoted(header.word(1))
     });
     let mut rules = Vec::new();
     for case in variables::exclusive(&cases) {
         let name = case.value.constant().unwrap_or("Restricted");
         if name != "off" {
-            let table = format!("{{ users = {content}, realm = {}{header} }}", quoted(name));
+            let table = InlineTable::new("users", &content)
+                .with("realm", quoted(name))
+                .with_some("user_header", header.as_ref());
             let change = RuleEffect::Change(TomlKeys::one(Key::BasicAuth, table, users.id));
             rules.push(ProxyRule::guard(case.when, change, realm.id));
         }
@@ -339,14 +341,17 @@ fn rate_limit<'a>(
         return None;
     };
     let key = match case.value.variable()? {
-        RequestVariable::ClientAddress => String::new(),
-        variable => format!(", key = {}", upstream::request_key(variable)?),
+        RequestVariable::ClientAddress => None,
+        variable => Some(upstream::request_key(variable)?),
     };
     scope.report.carried(zone.id);
     let shared = quoted(&UniqueNames::default().claim(&format!("{name}-{burst}")));
-    let per = quoted(&format!("1{unit}"));
-    let table =
-        format!("{{ zone = {shared}, requests = {requests}, per = {per}, burst = {burst}{key} }}");
+
+    let table = InlineTable::new("zone", shared)
+        .with("requests", requests)
+        .with("per", quoted(&format!("1{unit}")))
+        .with("burst", burst)
+        .with_some("key", key);
     let mut keys = TomlKeys::default();
     keys.put(Key::RateLimit, name, table, limit.id);
     let change = RuleEffect::Change(keys);

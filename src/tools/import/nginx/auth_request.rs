@@ -12,7 +12,7 @@ use super::value::WordValue;
 use super::variables::{self, QueryState};
 use super::{NginxImport, table, upstream};
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, quoted};
+use crate::document::{InlineTable, TomlKeys, array, quoted};
 use crate::key::Key;
 use crate::keys::FORBIDDEN;
 use crate::predicate::Predicate;
@@ -51,14 +51,11 @@ pub(super) fn rule<'a>(
                 name => quoted(&format!("{name}: {source}")),
             }
         });
-        fields.push(format!(
-            "set_header = [{}]",
-            Vec::from_iter(lines).join(", ")
-        ));
+        fields = fields.with("set_header", array(lines));
     }
     match cookie_header(&destination) {
         Some(header) => scope.report.carried(header.id),
-        None => fields.push("pass_cookies = false".to_owned()),
+        None => fields = fields.with("pass_cookies", false),
     }
     let mut pages = scope.error_pages().into_iter();
     if let Some(page) = pages.find(|page| page.has("401")) {
@@ -70,7 +67,7 @@ pub(super) fn rule<'a>(
                     scope.report.different(page.id, text);
                 }
                 scope.report.different_everywhere(table::HOST_AS_WRITTEN);
-                fields.push(format!("login = {}", quoted(&url)));
+                fields = fields.with("login", quoted(&url));
             }
             None => {
                 if let Some(rule) = scope.delegate(&all, page.id, "nginx responds to a 401") {
@@ -85,8 +82,8 @@ pub(super) fn rule<'a>(
     let text = "the service gets its own Host, and that of the client in X-Forwarded-Host; if it \
                 rejects a request, the client gets its response";
     scope.report.different(from, text);
-    let table = format!("{{ {} }}", fields.join(", "));
-    let keys = TomlKeys::one(Key::ForwardAuth, table, from);
+
+    let keys = TomlKeys::one(Key::ForwardAuth, fields, from);
     ProxyRule::guard(all, RuleEffect::Change(keys), from)
 }
 
@@ -140,7 +137,7 @@ fn question<'a>(
     import: &NginxImport<'a>,
     place: &RequestPlace<'a>,
     request: &OldDirective,
-) -> Result<Vec<String>, Obstacle> {
+) -> Result<InlineTable, Obstacle> {
     let path = request.word(1);
     let service = with_assignments(find_place(place, path).ok_or(UNCLEAR)?).ok_or(UNCLEAR)?;
     let scope = &service.scope;
@@ -164,16 +161,13 @@ fn question<'a>(
         prefix => prefix.to_owned() + path.strip_prefix(location.pattern).ok_or(UNCLEAR)?,
     };
     let address = upstream::first_address(import, scope, &target.host);
-    let mut fields = vec![format!(
-        "url = {}",
-        quoted(&format!("http://{address}{new_path}"))
-    )];
+    let mut fields = InlineTable::new("url", quoted(&format!("http://{address}{new_path}")));
     let mut lines = Vec::new();
     for header in scope.all("proxy_set_header") {
         lines.extend(sent_header(scope, header)?);
     }
     if !lines.is_empty() {
-        fields.push(format!("send_header = [{}]", lines.join(", ")));
+        fields = fields.with("send_header", array(lines));
     }
     for directive in [location.block, pass] {
         report.carried(directive.id);

@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 
+use self::NginxContent::{Files, Handler};
 use super::condition::ValueTest;
 use super::location::{LocationBlock, LocationKind};
 use super::place::{PlaceContent, RequestPlace};
@@ -22,8 +23,12 @@ use crate::predicate::Predicate;
 use crate::report::{DirectiveId, is_among};
 use crate::routes::{ProxyRule, RuleEffect};
 
-pub(super) const FILES: &str = "nginx serves these files";
-const HANDLER: &str = "nginx handles these requests";
+/// The content for which requests go to nginx.
+#[derive(Clone, Copy)]
+pub(super) enum NginxContent {
+    Files,
+    Handler,
+}
 
 /// The headers in which weir describes the client, and the variables of weir that fill them.
 const CLIENT_HEADERS: [&str; 5] = [
@@ -57,7 +62,7 @@ pub(super) struct DelegateEndpoint {
 /// The reason why a server needs nginx.
 pub(super) struct DelegateNeed {
     pub(super) from: DirectiveId,
-    pub(super) why: &'static str,
+    pub(super) why: NginxContent,
     /// True if the server has nothing that weir could take over.
     pub(super) is_total: bool,
     download: Option<DirectiveId>,
@@ -79,14 +84,14 @@ impl DelegateNeed {
             None
         };
         let content = places.iter().find_map(|place| match place.content() {
-            PlaceContent::Files(files) if !place.is_error_page() => Some((files.id, FILES)),
-            PlaceContent::Handler(handler) => Some((handler.id, HANDLER)),
+            PlaceContent::Files(files) if !place.is_error_page() => Some((files.id, Files)),
+            PlaceContent::Handler(handler) => Some((handler.id, Handler)),
             PlaceContent::Proxy(pass) if place.scope.variables.has_compound_map(pass.word(1)) => {
-                Some((pass.id, HANDLER))
+                Some((pass.id, Handler))
             }
-            _ => Some((place.file_test()?.id, FILES)),
+            _ => Some((place.file_test()?.id, Files)),
         });
-        let (from, why) = content.or(download.map(|internal| (internal, FILES)))?;
+        let (from, why) = content.or(download.map(|internal| (internal, Files)))?;
         // A server that mostly redirects has its files only for certificate challenges.
         let serves_root = places.iter().any(|place| {
             let location = place.location();
@@ -150,19 +155,24 @@ impl Delegate {
         }
     }
 
-    pub(super) fn rule(&self, when: Predicate, from: DirectiveId, why: &str) -> ProxyRule {
-        if why != FILES {
+    pub(super) fn rule(
+        &self,
+        when: Predicate,
+        from: DirectiveId,
+        content: NginxContent,
+    ) -> ProxyRule {
+        if let Handler = content {
             self.has_other_tasks.set(true);
         }
         ProxyRule::guard(when, RuleEffect::Delegate(self.route.clone()), from)
     }
 
-    /// Returns the directive for which the requests at a place go to nginx, and an explanation.
+    /// Returns the directive for which the requests at a place go to nginx, and their content.
     pub(super) fn reason(
         &self,
         place: &RequestPlace<'_>,
         content: &PlaceContent<'_>,
-    ) -> Option<(DirectiveId, &'static str)> {
+    ) -> Option<(DirectiveId, NginxContent)> {
         match content {
             PlaceContent::Files(_) | PlaceContent::Handler(_) | PlaceContent::Nothing
                 if place.denies_all() =>
@@ -173,13 +183,13 @@ impl Delegate {
                 let mut directives = place.scope.at_all_levels(table::BODY_FILTERS).into_iter();
                 let filter = directives.find(|filter| !place.scope.is_set_to(filter.name(), "off"));
                 let from = self.download.or(filter.map(|filter| filter.id))?;
-                Some((from, HANDLER))
+                Some((from, Handler))
             }
-            PlaceContent::Files(files) => Some((files.id, FILES)),
+            PlaceContent::Files(files) => Some((files.id, Files)),
             PlaceContent::Handler(handler) | PlaceContent::StatusPage(handler) => {
-                Some((handler.id, HANDLER))
+                Some((handler.id, Handler))
             }
-            PlaceContent::Nothing => Some((place.id(), FILES)),
+            PlaceContent::Nothing => Some((place.id(), Files)),
         }
     }
 

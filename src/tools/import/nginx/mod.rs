@@ -243,7 +243,7 @@ impl<'a> NginxImport<'a> {
         }
         let mut rules = Vec::from_iter(self.blind_copy(place));
         if need.is_total {
-            rules.extend(scope.delegate(&Predicate::constant(true), need.from, need.why));
+            rules.extend(scope.delegate_all(need.from, need.why));
         } else {
             rules.extend(server::rules(self, place));
         }

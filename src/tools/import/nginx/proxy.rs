@@ -8,7 +8,7 @@ use super::value::WordValue;
 use super::variables::{self, QueryState};
 use super::{NginxImport, access, auth_request, headers, response, table, upstream};
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, quoted};
+use crate::document::{InlineTable, TomlKeys, quoted};
 use crate::key::Key;
 use crate::keys::{self, CLOSED, FORBIDDEN, HeaderChange, fixed_response};
 use crate::predicate::Predicate;
@@ -328,10 +328,10 @@ impl<'a> ProxyPass<'_, 'a> {
             let new = location.map_or("/", |location| location.pattern);
             if !target.host.starts_with("unix:") {
                 let table = if old.ends_with('/') == new.ends_with('/') {
-                    replacement_table("prefix", &old, new)
+                    keys::replacement_table("prefix", &old, new)
                 } else {
                     let regex = format!("^{}(.*)$", regex::escape(&old));
-                    replacement_table("regex", &regex, &format!("{new}$1"))
+                    keys::replacement_table("regex", &regex, &format!("{new}$1"))
                 };
                 keys.put(Key::ResponseReplaceLocation, &old, table, from);
             }
@@ -380,7 +380,7 @@ fn replace_prefix(prefix: &str, with: &str, from: DirectiveId) -> TomlKeys {
         let regex = format!("^{}(.*)$", regex::escape(prefix));
         return keys::replace_path(&regex, &format!("{with}$1"), from);
     }
-    let table = replacement_table("prefix", prefix, with);
+    let table = keys::replacement_table("prefix", prefix, with);
     TomlKeys::one(Key::RequestReplacePath, table, from)
 }
 
@@ -394,7 +394,7 @@ fn replace_whole(path: &WordValue, from: DirectiveId) -> Option<TomlKeys> {
 }
 
 /// Returns the table for a directive such as `proxy_redirect OLD NEW`.
-fn replacement(scope: &NginxScope<'_>, directive: &OldDirective) -> Option<String> {
+fn replacement(scope: &NginxScope<'_>, directive: &OldDirective) -> Option<InlineTable> {
     let old = directive.word(1);
     let Some(regex) = old.strip_prefix('~') else {
         let prefix = variables::constant(scope, old, directive.id)?;
@@ -403,13 +403,13 @@ fn replacement(scope: &NginxScope<'_>, directive: &OldDirective) -> Option<Strin
         if directive.name() == "proxy_cookie_domain" {
             // nginx compares whole domains, without regard to case or a leading dot.
             let regex = format!("(?i)^{}$", regex::escape(prefix.trim_start_matches('.')));
-            return Some(replacement_table(
+            return Some(keys::replacement_table(
                 "regex",
                 &regex,
                 with.trim_start_matches('.'),
             ));
         }
-        return Some(replacement_table("prefix", &prefix, &with));
+        return Some(keys::replacement_table("prefix", &prefix, &with));
     };
     let flag = if regex.starts_with('*') { "(?i)" } else { "" };
     let regex = regex.trim_start_matches('*');
@@ -419,11 +419,7 @@ fn replacement(scope: &NginxScope<'_>, directive: &OldDirective) -> Option<Strin
     variables.capture(regex, false);
     let with = variables::value(&matched, directive.word(2), directive.id)?.url()?;
     let regex = format!("{flag}{}", pcre::translate(regex));
-    Some(replacement_table("regex", &regex, &with.text))
-}
-
-fn replacement_table(kind: &str, old: &str, with: &str) -> String {
-    format!("{{ {kind} = {}, with = {} }}", quoted(old), quoted(with))
+    Some(keys::replacement_table("regex", &regex, &with.text))
 }
 
 /// Adds the keys for buffers, which nginx has by default, and for clients that leave.
@@ -461,7 +457,7 @@ fn mirror<'a>(import: &mut NginxImport<'a>, place: &RequestPlace<'a>, keys: &mut
     if let Some(group) = scope.report.read(mirror.id, group) {
         let text = "the copy has the path and headers of the original";
         scope.report.different(mirror.id, text);
-        let table = format!("{{ group = {} }}", quoted(&group));
+        let table = InlineTable::new("group", quoted(&group));
         keys.set(Key::Mirror, table, mirror.id);
     }
 }

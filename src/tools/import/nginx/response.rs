@@ -9,7 +9,7 @@ use super::scope::NginxScope;
 use super::value::WordValue;
 use super::{NginxImport, access, auth_request, headers, table, variables};
 use crate::directive::OldDirective;
-use crate::document::{TomlKeys, file_content, quoted, size};
+use crate::document::{InlineTable, TomlKeys, array, file_content, quoted, size};
 use crate::files;
 use crate::key::Key;
 use crate::keys::{self, CLOSED, HeaderChange, PAGE_BYTES_MAX, fixed_response};
@@ -192,10 +192,8 @@ fn limit_to_successes(rule: &mut ProxyRule) {
     if let RuleEffect::Change(keys) = &mut rule.effect {
         for key in &mut keys.0 {
             key.name = Key::ResponseRule;
-            key.value = format!(
-                "{{ when = {{ status = {HEADER_STATUSES} }}, add_header = {} }}",
-                key.value
-            );
+            let rule = InlineTable::new("when", InlineTable::new("status", HEADER_STATUSES));
+            key.value = rule.with("add_header", &key.value).to_string();
         }
     }
 }
@@ -224,15 +222,10 @@ fn error_pages<'a>(
             && files::read(path).is_ok_and(|text| text.len() <= PAGE_BYTES_MAX)
         {
             let intercept = scope.enabled("proxy_intercept_errors");
-            let intercept = intercept.map_or("", |_| ", intercept = true");
-            let body = file_content(path);
-            let table = format!("{{ status = {statuses:?}, body = {body}{intercept} }}");
-            keys.put(
-                Key::ErrorPage,
-                &format!("{statuses:?}"),
-                table,
-                directive.id,
-            );
+            let statuses = array(statuses.iter().map(u16::to_string));
+            let table = keys::page_table(&statuses, &file_content(path), None)
+                .with_some("intercept", intercept.is_some().then_some(true));
+            keys.put(Key::ErrorPage, &statuses, table, directive.id);
             continue;
         }
         if path.is_some_and(|path| path.ends_with("html/50x.html") && !path.starts_with("/var")) {
@@ -343,10 +336,8 @@ fn compression(scope: &NginxScope<'_>, keys: &mut TomlKeys) {
     let length = scope
         .setting("gzip_min_length")
         .and_then(|length| bytes(length.word(1)))
-        .map_or(String::new(), |min| {
-            format!(", length_min = {}", min.max(1))
-        });
-    let table = format!("{{ types = [{}]{length} }}", types.join(", "));
+        .map(|min| min.max(1));
+    let table = InlineTable::new("types", array(types)).with_some("length_min", length);
     keys.set(Key::Compression, table, gzip.id);
 }
 

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use super::delegate::Delegate;
+use super::delegate::{Delegate, NginxContent};
 use super::variables::ScopeVariables;
 use crate::directive::OldDirective;
 use crate::predicate::Predicate;
@@ -197,7 +197,22 @@ impl<'a> NginxScope<'a> {
     ) -> Option<ProxyRule> {
         let delegate = self.server.delegate.as_ref()?;
         self.report.delegated(from, why);
-        Some(delegate.rule(assume_unknown(when, true), from, why))
+        Some(delegate.rule(assume_unknown(when, true), from, NginxContent::Handler))
+    }
+
+    /// Does the same for all requests, because of their content.
+    pub(super) fn delegate_all(
+        &self,
+        from: DirectiveId,
+        content: NginxContent,
+    ) -> Option<ProxyRule> {
+        let delegate = self.server.delegate.as_ref()?;
+        let why = match content {
+            NginxContent::Files => "nginx serves these files",
+            NginxContent::Handler => "nginx handles these requests",
+        };
+        self.report.delegated(from, why);
+        Some(delegate.rule(Predicate::constant(true), from, content))
     }
 
     /// Returns the rule for requests that need a directive which weir cannot translate. They go to

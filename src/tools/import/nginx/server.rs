@@ -548,7 +548,7 @@ impl<'a> ServerRules<'a, '_> {
         let content = place.content();
         if let Some(rule) = scope.server().delegate.as_ref().and_then(|delegate| {
             let (from, why) = delegate.reason(place, &content)?;
-            scope.delegate(&Predicate::constant(true), from, why)
+            scope.delegate_all(from, why)
         }) {
             return vec![rule];
         }

@@ -7,7 +7,7 @@ use super::scope::NginxScope;
 use super::value::WordValue;
 use super::{NginxImport, variables};
 use crate::directive::OldDirective;
-use crate::document::{SectionKind, TomlKeys, TomlSection, quoted};
+use crate::document::{InlineTable, SectionKind, TomlKeys, TomlSection, quoted};
 use crate::key::Key;
 use crate::keys;
 use crate::report::{DirectiveId, ImportReport};
@@ -142,10 +142,10 @@ pub(super) fn response_timeouts(read: &OldDirective, keys: &mut TomlKeys, report
 }
 
 /// Returns the key of a hash or of a rate limit for a variable.
-pub(super) fn request_key(variable: &RequestVariable) -> Option<String> {
+pub(super) fn request_key(variable: &RequestVariable) -> Option<InlineTable> {
     let (source, name) = variable.request_key()?;
     let value = name.map_or("true".to_owned(), quoted);
-    Some(format!("{{ {source} = {value} }}"))
+    Some(InlineTable::new(source, value))
 }
 
 fn with_port(address: &str, port: u16) -> String {

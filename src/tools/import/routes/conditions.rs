@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use super::FlatRoute;
-use crate::document::{TomlKey, TomlKeys, quoted};
+use crate::document::{InlineTable, TomlKey, TomlKeys, array, quoted};
 use crate::key::Key;
 use crate::pattern::Pattern;
 use crate::predicate::{Attribute, Criterion, RawPart};
@@ -27,12 +27,11 @@ impl FlatRoute {
             for (name, value) in items {
                 lists.entry(name).or_default().push(value);
             }
-            let entries: Vec<String> = lists
-                .iter()
-                .map(|(name, values)| format!("{name} = [{}]", values.join(", ")))
-                .collect();
-            let table = format!("{{ {} }}", entries.join(", "));
-            keys.put(Key::Not, &table.clone(), table, self.from);
+            let mut table = InlineTable::default();
+            for (name, values) in lists {
+                table = table.with(name, array(values));
+            }
+            keys.put(Key::Not, &table.to_string(), table, self.from);
         }
         keys
     }
@@ -41,11 +40,11 @@ impl FlatRoute {
 /// Returns the keys for a test, each with one item of its list.
 fn list_items(criterion: &Criterion) -> Vec<(Key, String)> {
     let (key, subject) = match &criterion.attribute {
-        Attribute::Header(name) => (Key::Header, format!("name = {}, ", quoted(name))),
-        Attribute::Query(name) => (Key::Query, format!("name = {}, ", quoted(name))),
-        Attribute::Raw(RawPart::Target) => (Key::Target, String::new()),
-        Attribute::Raw(RawPart::Path) => (Key::Target, "part = \"path\", ".to_owned()),
-        Attribute::Raw(RawPart::Query) => (Key::Target, "part = \"query\", ".to_owned()),
+        Attribute::Header(name) => (Key::Header, InlineTable::new("name", quoted(name))),
+        Attribute::Query(name) => (Key::Query, InlineTable::new("name", quoted(name))),
+        Attribute::Raw(RawPart::Target) => (Key::Target, InlineTable::default()),
+        Attribute::Raw(RawPart::Path) => (Key::Target, InlineTable::new("part", quoted("path"))),
+        Attribute::Raw(RawPart::Query) => (Key::Target, InlineTable::new("part", quoted("query"))),
         attribute => {
             let mut seen = HashSet::new();
             let patterns = criterion.patterns.iter();
@@ -55,8 +54,8 @@ fn list_items(criterion: &Criterion) -> Vec<(Key, String)> {
                 .collect();
         }
     };
-    let test = value_test(&criterion.patterns);
-    vec![(key, format!("{{ {subject}{test} }}"))]
+    let (test, value) = value_test(&criterion.patterns);
+    vec![(key, subject.with(test, value).to_string())]
 }
 
 fn plain_item(attribute: &Attribute, pattern: &Pattern) -> (Key, String) {
@@ -71,12 +70,12 @@ fn plain_item(attribute: &Attribute, pattern: &Pattern) -> (Key, String) {
 }
 
 /// Returns the entry of a table that tests a value against any of `patterns`.
-fn value_test(patterns: &[Pattern]) -> String {
+fn value_test(patterns: &[Pattern]) -> (&'static str, String) {
     match patterns {
-        [Pattern::Prefix(prefix)] if prefix.is_empty() => "present = true".to_owned(),
-        [Pattern::Prefix(prefix)] => format!("prefix = {}", quoted(prefix)),
-        [Pattern::Exact(value)] if !value.is_empty() => format!("value = {}", quoted(value)),
-        [only] => format!("regex = {}", quoted(&only.expression())),
+        [Pattern::Prefix(prefix)] if prefix.is_empty() => ("present", "true".to_owned()),
+        [Pattern::Prefix(prefix)] => ("prefix", quoted(prefix)),
+        [Pattern::Exact(value)] if !value.is_empty() => ("value", quoted(value)),
+        [only] => ("regex", quoted(&only.expression())),
         _ => {
             let groups: Vec<String> = patterns
                 .iter()
@@ -88,7 +87,7 @@ fn value_test(patterns: &[Pattern]) -> String {
                     }
                 })
                 .collect();
-            format!("regex = {}", quoted(&groups.join("|")))
+            ("regex", quoted(&groups.join("|")))
         }
     }
 }
