@@ -29,12 +29,12 @@ use crate::api::quota::MemoryQuota;
 use crate::api::status_writer::StatusWriter;
 use crate::api::watch::{ClusterEvent, NeededResources, WatchContext, follow};
 use crate::budget::{RESOURCE_BYTES_MAX, one_namespace};
-use crate::endpoints::{EndpointWriter, TOO_MANY_BACKENDS};
+use crate::endpoints::EndpointWriter;
 use crate::kinds::{ResourceId, ResourceKind, WatchScope};
 use crate::known::KnownResources;
 use crate::objects::PlannedObjects;
 use crate::reports::ProblemQueue;
-use crate::status::Problems;
+use crate::status::{Problems, Reason};
 use crate::translate::{ClusterPlan, Translator};
 
 /// Maximum number of events that wait; then the watches stop reading. As many Events may wait to be
@@ -486,7 +486,7 @@ impl Controller {
         let reporter = &mut self.reporter;
         reporter
             .problems
-            .retain(|_, problems| problems[0].reason != TOO_MANY_BACKENDS);
+            .retain(|_, problems| problems[0].reason != Reason::TooManyBackends);
         self.endpoints
             .add_problems(&self.applied, &mut reporter.problems);
         reporter.log.update(&reporter.problems);

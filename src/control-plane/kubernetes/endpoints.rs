@@ -18,11 +18,8 @@ use crate::budget::{all_namespaces, one_namespace};
 use crate::kinds::ResourceId;
 use crate::objects::{EndpointSource, PlannedObject, PlannedObjects};
 use crate::slices::{EndpointSlices, UsablePod};
-use crate::status::{Objection, Problems};
+use crate::status::{Problems, Reason};
 use crate::translate::own_service;
-
-/// The reason of the problems that [`EndpointWriter::add_problems`] reports.
-pub(crate) const TOO_MANY_BACKENDS: &str = "TooManyBackends";
 
 pub(crate) struct EndpointWriter {
     /// The name of this pod, and the Service in whose endpoints its zone is found.
@@ -174,7 +171,7 @@ impl EndpointWriter {
                     "only {cap} pods get the requests of a route, because the namespace has \
                      exceeded its budget of backends (namespace_share)"
                 );
-                let problem = Objection::new(TOO_MANY_BACKENDS, message);
+                let problem = Reason::TooManyBackends.because(message);
                 problems.insert(source.service.clone(), vec![problem]);
             }
         }

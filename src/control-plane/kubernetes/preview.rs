@@ -16,7 +16,7 @@ use weir_document::{Document, Operation, split, validate};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::known::ResourceRecord;
 use crate::specs::{ApiResource, IngressSpec};
-use crate::status::{Objection, Problems};
+use crate::status::{Objection, Problems, Reason};
 use crate::translate::{ANNOTATION_PREFIX, Translator, ingress_references};
 
 const SETTINGS: &str = "[kubernetes]\ndefault_certificate = \"default\"";
@@ -274,7 +274,9 @@ impl MovePreview {
 
     fn note(&mut self, id: &ResourceId, problem: Objection) {
         let outcome = match problem.reason {
-            "BackendNotFound" | "Closed" | "HostConflict" => IngressOutcome::Closed,
+            Reason::BackendNotFound | Reason::Closed | Reason::HostConflict => {
+                IngressOutcome::Closed
+            }
             _ => IngressOutcome::Different,
         };
         match self.ingresses.get_mut(id) {

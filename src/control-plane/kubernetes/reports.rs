@@ -80,7 +80,7 @@ mod tests {
         let quiet = ResourceKind::Ingress.id("b", "one");
         let problems: Problems = flood
             .chain([quiet.clone()])
-            .map(|id| (id, vec![Objection::new("Closed", "why")]))
+            .map(|id| (id, vec![crate::status::Reason::Closed.because("why")]))
             .collect();
         let mut queue = ProblemQueue::default();
         queue.update(&problems);

@@ -18,7 +18,7 @@ use crate::specs::{
     GatewaySpec, ListenerSetSpec, ObjectReference, ReferenceGrantSpec, SecretSpec, ServiceSpec,
     TrafficPolicySpec,
 };
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 
 /// Maximum total size of the CA certificates of a policy or listener. The public CAs take 220 KB.
 const CA_BUNDLE_BYTES_MAX: usize = 512 << 10;
@@ -128,17 +128,17 @@ impl Resources {
         from: &ResourceId,
         reference: &ObjectReference,
         kind: ResourceKind,
-        wrong_kind: &'static str,
+        wrong_kind: Reason,
     ) -> Result<ResourceId, Objection> {
         let Some(to) = reference.target(from, kind).filter(|to| to.kind == kind) else {
             let message = format!("{} is not a {}", reference.name, kind.name());
-            return Err(Objection::new(wrong_kind, message));
+            return Err(wrong_kind.because(message));
         };
         if self.permits(from, &to) {
             return Ok(to);
         }
         let message = format!("no ReferenceGrant permits the reference to {to}");
-        Err(Objection::new("RefNotPermitted", message))
+        Err(Reason::RefNotPermitted.because(message))
     }
 
     /// Reports whether one resource may refer to another.
@@ -170,15 +170,13 @@ impl Resources {
         &self,
         from: &ResourceId,
         reference: &ObjectReference,
-        invalid: &'static str,
+        invalid: Reason,
     ) -> Result<&NeededObject, Objection> {
         let id = self.follow(from, reference, ResourceKind::Secret, invalid)?;
-        let secret = self
-            .secret(&id)
-            .map_err(|why| Objection::new(invalid, why))?;
+        let secret = self.secret(&id).map_err(|why| invalid.because(why))?;
         match secret.parsed.get_or_init(|| parse_tls_secret(&id, secret)) {
             Ok((certificate, _)) => Ok(certificate),
-            Err(why) => Err(Objection::new(invalid, format!("{id}: {why}"))),
+            Err(why) => Err(invalid.because(format!("{id}: {why}"))),
         }
     }
 
@@ -212,9 +210,9 @@ impl Resources {
         &self,
         from: &ResourceId,
         references: &[ObjectReference],
-        wrong_kind: &'static str,
+        wrong_kind: Reason,
     ) -> Result<Vec<Arc<str>>, Objection> {
-        const INVALID: &str = "InvalidCACertificateRef";
+        const INVALID: Reason = Reason::InvalidCACertificateRef;
         let mut all = Vec::new();
         for reference in references {
             let id = self.follow(from, reference, ResourceKind::ConfigMap, wrong_kind)?;
@@ -224,12 +222,12 @@ impl Resources {
                 let read = || ca_bundle_in(text).map(Arc::from);
                 spec.ca_bundles.get_or_init(read).clone()
             });
-            all.push(pem.map_err(|why| Objection::new(INVALID, format!("{id}: {why}")))?);
+            all.push(pem.map_err(|why| INVALID.because(format!("{id}: {why}")))?);
         }
         if all.iter().map(|pem| pem.len()).sum::<usize>() > CA_BUNDLE_BYTES_MAX {
             let kib = CA_BUNDLE_BYTES_MAX >> 10;
             let message = format!("the CA certificates take more than {kib} KiB");
-            return Err(Objection::new(INVALID, message));
+            return Err(INVALID.because(message));
         }
         Ok(all)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::kinds::ResourceId;
@@ -16,21 +17,66 @@ pub(crate) type WantedStatuses = BTreeMap<ResourceId, Arc<Value>>;
 /// The problems that resources have at the moment.
 pub(crate) type Problems = BTreeMap<ResourceId, Vec<Objection>>;
 
+/// The reason of a condition or an Event. The Gateway API defines most of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) enum Reason {
+    AddressNotAssigned,
+    AddressNotUsable,
+    BackendNotFound,
+    Closed,
+    ConfigurationChanged,
+    Conflicted,
+    DifferentBehaviour,
+    HostConflict,
+    HostnameConflict,
+    IgnoredAnnotation,
+    Invalid,
+    InvalidCACertificateKind,
+    InvalidCACertificateRef,
+    InvalidCertificateRef,
+    InvalidClientCertificateRef,
+    InvalidKind,
+    InvalidParameters,
+    InvalidRouteKinds,
+    ListenersNotValid,
+    NoCertificate,
+    NoConflicts,
+    NoMatchingListenerHostname,
+    NoMatchingParent,
+    NoValidCACertificate,
+    NotAllowed,
+    NotAllowedByListeners,
+    ParentNotAccepted,
+    PathConflict,
+    PortUnavailable,
+    ProtocolConflict,
+    RefNotPermitted,
+    Rejected,
+    TooManyBackends,
+    UnsupportedAddress,
+    UnsupportedProtocol,
+    UnsupportedValue,
+}
+
+impl Reason {
+    pub(crate) fn because(self, message: impl Into<String>) -> Objection {
+        let mut message = message.into();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Objection {
+            reason: self,
+            message,
+        }
+    }
+}
+
 /// The reason why a condition is false.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Objection {
-    /// One of the reasons that the Gateway API defines.
-    pub(crate) reason: &'static str,
+    pub(crate) reason: Reason,
     pub(crate) message: String,
 }
 
 impl Objection {
-    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Objection {
-        let mut message = message.into();
-        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Objection { reason, message }
-    }
-
     /// Returns a condition with this reason and message.
     pub(crate) fn as_condition(&self, kind: &str, is_true: bool, generation: u64) -> Value {
         json!({
@@ -51,7 +97,13 @@ pub(crate) fn condition(
 ) -> Value {
     match objection {
         Some(objection) => objection.as_condition(kind, false, generation),
-        None => Objection::new(kind, "").as_condition(kind, true, generation),
+        None => json!({
+            "type": kind,
+            "status": "True",
+            "reason": kind,
+            "message": "",
+            "observedGeneration": generation,
+        }),
     }
 }
 

@@ -43,9 +43,11 @@ fn served_by(cluster: &TestCluster, host: &str) -> String {
     groups.collect::<Vec<_>>().join(" ")
 }
 
-fn problem_reasons<'c>(cluster: &'c TestCluster, resource: &str) -> Vec<&'c str> {
+fn problem_reasons(cluster: &TestCluster, resource: &str) -> Vec<String> {
     let problems = cluster.problems.get(&id(resource)).into_iter().flatten();
-    problems.map(|problem| problem.reason).collect()
+    problems
+        .map(|problem| format!("{:?}", problem.reason))
+        .collect()
 }
 
 fn slice(namespace: &str, pods: usize) -> String {
@@ -555,7 +557,7 @@ fn secret_that_is_listed_for_each_host_is_charged_once() {
     let tls = "{secretName: s}, ".repeat(500);
     let rules = format!("tls: [{tls}], rules: [{}", "{host: a.test}, ".repeat(500));
     cluster.apply(&ingress("a/i", "a.test", &["/"], &[]).replace("rules: [", &rules));
-    assert!(!problem_reasons(&cluster, "Ingress a/i").contains(&"Closed"));
+    assert!(!problem_reasons(&cluster, "Ingress a/i").contains(&"Closed".into()));
 }
 
 #[test]

@@ -33,7 +33,7 @@ use crate::known::is_dropped;
 use crate::objects::PlannedObjects;
 use crate::resources::Resources;
 use crate::specs::{ApiResource, IngressSpec, RouteSpec};
-use crate::status::{Objection, Problems, WantedStatuses};
+use crate::status::{Problems, Reason, WantedStatuses};
 
 pub(crate) use self::ingress::annotations::PREFIX as ANNOTATION_PREFIX;
 #[cfg(test)]
@@ -300,7 +300,12 @@ impl Translator {
         }
         let rejected = plan.problems.values().filter(|problems| {
             let mut reasons = problems.iter().map(|problem| problem.reason);
-            reasons.any(|reason| matches!(reason, "Closed" | "HostConflict" | "Rejected"))
+            reasons.any(|reason| {
+                matches!(
+                    reason,
+                    Reason::Closed | Reason::HostConflict | Reason::Rejected
+                )
+            })
         });
         plan.rejected = rejected.count();
         self.is_outdated = self.admission.has_room(&self.ledger);
@@ -436,7 +441,7 @@ fn add_dropped(dropped: &BTreeSet<ResourceId>, problems: &mut Problems) -> BTree
         };
         let message =
             format!("{outcome}: the resources of the namespace are too large (namespace_share)");
-        problems.insert(id.clone(), vec![Objection::new("Closed", message)]);
+        problems.insert(id.clone(), vec![Reason::Closed.because(message)]);
     }
     suspended
 }

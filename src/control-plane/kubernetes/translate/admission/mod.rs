@@ -19,7 +19,7 @@ use std::sync::Arc;
 use crate::budget::{Commodity, Ledger, Overdraft, RouteCost, Usage};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::specs::{ApiResource, IngressSpec, RouteSpec};
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 use crate::translate::gateway::gateways::ListenerParents;
 use crate::translate::gateway::routes::{RoutePlan, RouteTreatment};
@@ -468,14 +468,14 @@ impl RouteJudge<'_, '_> {
         route.version = version;
         let (reason, outcome) = match version {
             ServedVersion::Current | ServedVersion::Previous => {
-                ("Rejected", "its previous version is still served")
+                (Reason::Rejected, "its previous version is still served")
             }
-            ServedVersion::Closed => ("Closed", "it responds with 500"),
+            ServedVersion::Closed => (Reason::Closed, "it responds with 500"),
             ServedVersion::None if is_protected => {
                 route.withheld = current.hosts();
-                ("Closed", "its namespace serves nothing on its hosts")
+                (Reason::Closed, "its namespace serves nothing on its hosts")
             }
-            ServedVersion::None => ("Closed", "it is not served"),
+            ServedVersion::None => (Reason::Closed, "it is not served"),
         };
         let message = format!("{outcome}: {why}");
         if let ParsedRoute::Route(spec) = current {
@@ -486,7 +486,7 @@ impl RouteJudge<'_, '_> {
             accepted.plan =
                 ServedPlan::Route(served.rejected(self.inputs, spec, self.parents, &message));
         }
-        accepted.problems.insert(0, Objection::new(reason, message));
+        accepted.problems.insert(0, reason.because(message));
         accepted
     }
 

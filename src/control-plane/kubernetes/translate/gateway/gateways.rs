@@ -13,7 +13,7 @@ use crate::resources::Resources;
 use crate::specs::{
     ApiResource, ClassSpec, GatewaySpec, ListenerSetSpec, ListenerSpec, ResourceMetadata,
 };
-use crate::status::{Objection, WantedStatuses, condition};
+use crate::status::{Objection, Reason, WantedStatuses, condition};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::addresses::{AddressBook, GatewayAddresses, lack_of_address};
 use crate::translate::plan::listeners::{GatewayListener, INSECURE_FALLBACK, validation_at};
@@ -81,7 +81,7 @@ impl<'t> ListenerParents<'t> {
         for (gateway, class) in gateways {
             let rejection = check_gateway(inputs, gateway, class);
             let addresses = match &rejection {
-                Some(rejection) => Err(Objection::new("Invalid", &*rejection.message)),
+                Some(rejection) => Err(Reason::Invalid.because(&*rejection.message)),
                 None => book.assign(&gateway.id, &gateway.spec.addresses),
             };
             let mut parent = ListenerParent {
@@ -173,9 +173,9 @@ impl<'t> ListenerParent<'t> {
             .admits(self.id, allowed, "None", &set.id.namespace);
         let rejection = if !is_allowed {
             let message = "allowedListeners of the Gateway does not admit this namespace";
-            Some(Objection::new("NotAllowed", message))
+            Some(Reason::NotAllowed.because(message))
         } else if let Some(rejection) = &self.rejection {
-            Some(Objection::new("ParentNotAccepted", &*rejection.message))
+            Some(Reason::ParentNotAccepted.because(&*rejection.message))
         } else {
             find_rejection(inputs, &set.id)
         };
@@ -213,11 +213,11 @@ impl<'t> ListenerParent<'t> {
         {
             let denial = Claimed::for_listener(listener).find_map(|claimed| {
                 let reason = if claimed.is_port() {
-                    "ProtocolConflict"
+                    Reason::ProtocolConflict
                 } else {
-                    "HostnameConflict"
+                    Reason::HostnameConflict
                 };
-                Some(Objection::new(reason, rights.denial(self.id, claimed)?))
+                Some(reason.because(rights.denial(self.id, claimed)?))
             });
             if denial.is_some() {
                 listener.rejection = denial;
@@ -255,7 +255,7 @@ impl<'t> ListenerParent<'t> {
             .backend
             .client_certificate_ref
             .as_ref()?;
-        let invalid = "InvalidClientCertificateRef";
+        let invalid = Reason::InvalidClientCertificateRef;
         Some(
             inputs
                 .resources
@@ -270,7 +270,7 @@ impl<'t> ListenerParent<'t> {
             _ => listener.is_valid(),
         });
         let lack =
-            (!has_listener).then(|| Objection::new("ListenersNotValid", "no listener is valid"));
+            (!has_listener).then(|| Reason::ListenersNotValid.because("no listener is valid"));
         self.rejection.clone().or(lack)
     }
 
@@ -279,13 +279,13 @@ impl<'t> ListenerParent<'t> {
         let generation = self.metadata.generation;
         let accepted =
             if objection.is_none() && !self.listeners.iter().all(|listener| listener.is_valid()) {
-                let partly = Objection::new("ListenersNotValid", "some listeners are not valid");
+                let partly = Reason::ListenersNotValid.because("some listeners are not valid");
                 partly.as_condition("Accepted", true, generation)
             } else {
                 condition("Accepted", objection.as_ref(), generation)
             };
         let idle = match (self.id.kind, objection) {
-            (ResourceKind::Gateway, Some(it)) => Some(Objection::new("Invalid", it.message)),
+            (ResourceKind::Gateway, Some(it)) => Some(Reason::Invalid.because(it.message)),
             (_, Some(objection)) => Some(objection),
             (_, None) => match &self.addresses {
                 Ok(addresses) if addresses.shown.is_empty() => {
@@ -330,7 +330,7 @@ impl<'t> ListenerParent<'t> {
         let mut validations = ports.filter_map(|port| validation_at(&self.gateway.spec, port));
         if validations.any(|validation| validation.mode == INSECURE_FALLBACK) {
             let message = "clients without a valid certificate are admitted";
-            let note = Objection::new("ConfigurationChanged", message);
+            let note = Reason::ConfigurationChanged.because(message);
             let kind = "InsecureFrontendValidationMode";
             conditions.push(note.as_condition(kind, true, self.metadata.generation));
         }
@@ -370,7 +370,7 @@ fn check_gateway(
 ) -> Option<Objection> {
     if !is_permitted(inputs.settings, &gateway.id) {
         let message = "this namespace may not have Gateways of the class (gateway_namespaces)";
-        return Some(Objection::new("Invalid", message));
+        return Some(Reason::Invalid.because(message));
     }
     let mut types = gateway
         .spec
@@ -379,7 +379,7 @@ fn check_gateway(
         .filter_map(|address| address.r#type.as_deref());
     if let Some(unknown) = types.find(|kind| !matches!(*kind, "IPAddress" | "Hostname")) {
         let message = format!("weir has no addresses of the type {unknown}");
-        return Some(Objection::new("UnsupportedAddress", message));
+        return Some(Reason::UnsupportedAddress.because(message));
     }
     let parameters = gateway.spec.infrastructure.parameters_ref.as_ref();
     parameters_rejection(parameters.or(class.parameters_ref.as_ref()))
@@ -388,12 +388,9 @@ fn check_gateway(
 
 fn parameters_rejection(parameters: Option<&Value>) -> Option<Objection> {
     let message = "weir takes no parametersRef: use a TrafficPolicy, or weir.toml";
-    parameters.map(|_| Objection::new("InvalidParameters", message))
+    parameters.map(|_| Reason::InvalidParameters.because(message))
 }
 
 fn find_rejection(inputs: TranslationInputs<'_>, id: &ResourceId) -> Option<Objection> {
-    Some(Objection::new(
-        "Invalid",
-        inputs.rejections.parents.get(id)?,
-    ))
+    Some(Reason::Invalid.because(inputs.rejections.parents.get(id)?))
 }

@@ -18,7 +18,7 @@ use crate::specs::{
     AccessSpec, ApiResource, BackendTlsPolicySpec, ObjectReference, RouteSpec, RuleSpec,
     ShardingSpec, TrafficPolicySpec,
 };
-use crate::status::{Objection, WantedStatuses, condition};
+use crate::status::{Objection, Reason, WantedStatuses, condition};
 use crate::translate::plan::access::{AccessLists, networks};
 
 /// Maximum number of Gateways in the status of a policy.
@@ -76,7 +76,7 @@ impl Policies {
             let conflict = claim(&mut all.tls, &policy.id, references, tls);
             let invalid = unresolved
                 .as_ref()
-                .map(|objection| Objection::new("NoValidCACertificate", &*objection.message));
+                .map(|objection| Reason::NoValidCACertificate.because(&*objection.message));
             let conditions = vec![
                 condition("Accepted", conflict.or(invalid).as_ref(), generation),
                 condition("ResolvedRefs", unresolved.as_ref(), generation),
@@ -89,12 +89,12 @@ impl Policies {
             let mut rejection = match policy.spec.checked.get_or_init(|| tuning.check()).clone() {
                 Ok(()) if tuning.is_empty() => None,
                 Ok(()) => claim(&mut all.tuning, &policy.id, references, tuning),
-                Err(why) => Some(Objection::new("Invalid", why)),
+                Err(why) => Some(Reason::Invalid.because(why)),
             };
             if let Some(spec) = &policy.spec.access {
                 let lists = access_lists(spec).map_err(|why| {
                     let message = format!("access of {}: {why}; its routes get 500", policy.id);
-                    Objection::new("Invalid", message)
+                    Reason::Invalid.because(message)
                 });
                 let invalid = lists.as_ref().err().cloned();
                 let conflict = claim(&mut all.access, &policy.id, references, lists);
@@ -149,7 +149,7 @@ impl Policies {
         if copies * (lists.allow.len() + lists.deny.len()) > COPIED_NETWORKS_MAX {
             let message =
                 "the access lists of its policy are too long for so many matches and hosts";
-            return Err(Objection::new("Invalid", message));
+            return Err(Reason::Invalid.because(message));
         }
         Ok(lists.keys())
     }
@@ -318,10 +318,14 @@ fn backend_tls(
     policy: &ApiResource<BackendTlsPolicySpec>,
 ) -> Result<BackendTlsRules, Objection> {
     let validation = &policy.spec.validation;
-    let ca = resources.ca_bundles(&policy.id, &validation.ca_certificate_refs, "InvalidKind")?;
+    let ca = resources.ca_bundles(
+        &policy.id,
+        &validation.ca_certificate_refs,
+        Reason::InvalidKind,
+    )?;
     if ca.is_empty() && validation.well_known.as_deref() != Some("System") {
         let message = "weir knows only the wellKnownCACertificates \"System\"";
-        return Err(Objection::new("InvalidCACertificateRef", message));
+        return Err(Reason::InvalidCACertificateRef.because(message));
     }
     let names = validation
         .subject_alt_names
@@ -367,7 +371,7 @@ fn claim<T>(
         let part = parts.entry(reference.section_name.clone());
         if !Arc::ptr_eq(part.or_insert_with(|| Arc::clone(&settings)), &settings) {
             let message = format!("an older policy applies to {target}");
-            conflict = Some(Objection::new("Conflicted", message));
+            conflict = Some(Reason::Conflicted.because(message));
         }
     }
     conflict

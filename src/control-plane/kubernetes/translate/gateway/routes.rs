@@ -12,7 +12,7 @@ use super::rules::{RuleTranslator, protection, service_port};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::MatchEntry;
 use crate::specs::{ApiResource, ObjectReference, RouteSpec};
-use crate::status::{Objection, condition};
+use crate::status::{Objection, Reason, condition};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::backends::TrafficSource;
 use crate::translate::plan::filters;
@@ -103,7 +103,7 @@ impl RoutePlan {
         parents: &ListenerParents<'_>,
         why: &str,
     ) -> RoutePlan {
-        let rejection = Some(Objection::new("UnsupportedValue", why));
+        let rejection = Some(Reason::UnsupportedValue.because(why));
         self.set_status(inputs, route, parents, iter::repeat(rejection));
         self
     }
@@ -311,7 +311,7 @@ fn selected_listeners(
         .collect::<Vec<_>>();
     if allowed.is_empty() {
         let message = "no listener has this sectionName and port";
-        return Err(Objection::new("NoMatchingParent", message));
+        return Err(Reason::NoMatchingParent.because(message));
     }
     allowed.retain(|(_, listener)| {
         let namespaces = &listener.spec.allowed_routes.namespaces;
@@ -322,7 +322,7 @@ fn selected_listeners(
     });
     if allowed.is_empty() {
         let message = "no listener admits this kind of route from this namespace";
-        return Err(Objection::new("NotAllowedByListeners", message));
+        return Err(Reason::NotAllowedByListeners.because(message));
     }
     let selected: Vec<_> = allowed
         .into_iter()
@@ -336,7 +336,7 @@ fn selected_listeners(
         .collect();
     if selected.is_empty() {
         let message = "the route has no host name in common with a listener";
-        return Err(Objection::new("NoMatchingListenerHostname", message));
+        return Err(Reason::NoMatchingListenerHostname.because(message));
     }
     Ok(selected)
 }
@@ -348,7 +348,8 @@ fn denied(status: &Value, why: &str) -> Value {
         let accepted = &mut parent["conditions"][0];
         if accepted["status"] == "True" {
             let generation = accepted["observedGeneration"].as_u64().unwrap_or(0);
-            *accepted = Objection::new("NotAllowedByListeners", why)
+            *accepted = Reason::NotAllowedByListeners
+                .because(why)
                 .as_condition("Accepted", false, generation);
         }
     }

@@ -18,7 +18,7 @@ use crate::specs::{
     ApiResource, BackendReference, FilterSpec, MatchSpec, MirrorFilter, ObjectReference, RouteSpec,
     RuleSpec, SessionPersistence, ShardingSpec,
 };
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::access::SERVICE_TIMEOUT;
 use crate::translate::plan::backends;
@@ -285,9 +285,10 @@ pub(crate) fn service_port<'t>(
     route: &ResourceId,
     reference: &ObjectReference,
 ) -> Result<ServicePort<'t>, Objection> {
-    let id = inputs
-        .resources
-        .follow(route, reference, ResourceKind::Service, "InvalidKind")?;
+    let id =
+        inputs
+            .resources
+            .follow(route, reference, ResourceKind::Service, Reason::InvalidKind)?;
     ServicePort::find(inputs, &id, |port| Some(port.port) == reference.port)
 }
 
@@ -302,7 +303,7 @@ fn external_auth(
 ) -> Result<Option<Value>, Objection> {
     let lack = |what: &str| {
         let message = format!("weir has no ExternalAuth {what}; its requests get 500");
-        Objection::new("InvalidKind", message)
+        Reason::InvalidKind.because(message)
     };
     let mut filters = filters
         .iter()

@@ -19,7 +19,7 @@ use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{object_name, section};
 use crate::resources::Resources;
 use crate::specs::{ApiResource, CorsFilter, IngressSpec, ObjectReference};
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::plan::access::{AccessLists, networks};
 use crate::translate::plan::filters;
 
@@ -163,7 +163,7 @@ fn foreign_protection(ingress: &ApiResource<IngressSpec>) -> Option<Objection> {
     });
     let keys = Some(Vec::from_iter(keys).join(", ")).filter(|keys| !keys.is_empty())?;
     let message = format!("it is served without {keys}: weir reads only {PREFIX}");
-    Some(Objection::new("IgnoredAnnotation", message))
+    Some(Reason::IgnoredAnnotation.because(message))
 }
 
 fn is_off(value: &str) -> bool {
@@ -249,7 +249,7 @@ impl HostSettings {
                 let pattern = &location.pattern;
                 let message =
                     format!("server-snippet: location {pattern} responds with 500: {why}");
-                unread.problems.push(Objection::new("Closed", message));
+                unread.problems.push(Reason::Closed.because(message));
             }
         }
         let mut aliases = unread.take_list("server-alias", "");
@@ -428,7 +428,9 @@ impl<'a> UnreadAnnotations<'a> {
             return Ok(None);
         };
         let reference = reference_in(text);
-        let found = self.resources.follow(self.ingress, &reference, *kind, "");
+        let found = self
+            .resources
+            .follow(self.ingress, &reference, *kind, Reason::InvalidKind);
         found.map(Some).map_err(|objection| objection.message)
     }
 
@@ -445,7 +447,7 @@ impl<'a> UnreadAnnotations<'a> {
 
     /// Reports something that works, but not as in ingress-nginx.
     pub(crate) fn note(&mut self, message: impl Into<String>) {
-        let problem = Objection::new("DifferentBehaviour", message);
+        let problem = Reason::DifferentBehaviour.because(message);
         self.problems.push(problem);
     }
 
@@ -466,7 +468,7 @@ impl<'a> UnreadAnnotations<'a> {
         }
         if !others.is_empty() {
             let message = format!("weir ignores its annotations {}", others.join(", "));
-            let problem = Objection::new("IgnoredAnnotation", message);
+            let problem = Reason::IgnoredAnnotation.because(message);
             self.problems.push(problem);
         }
         Ok(())
@@ -629,7 +631,9 @@ impl<'a> UnreadAnnotations<'a> {
             tls.insert(key!("group.tls", "server_name").into(), name.into());
         }
         if secret.data.contains_key("tls.key") {
-            let found = self.resources.certificate(&id, &reference_in(&id.name), "");
+            let found = self
+                .resources
+                .certificate(&id, &reference_in(&id.name), Reason::Invalid);
             let identity = found.map_err(|objection| objection.message)?;
             tls.extend(identity.object.settings.clone());
         }

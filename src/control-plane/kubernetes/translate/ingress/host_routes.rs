@@ -23,7 +23,7 @@ use crate::objects::{
     object_name,
 };
 use crate::specs::IngressBackend;
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::backends::TrafficSource;
 use crate::translate::plan::filters;
@@ -83,7 +83,7 @@ struct HostPlanner<'t> {
     plain: Vec<Arc<MatchEntry>>,
     secure: Vec<Arc<MatchEntry>>,
     positions: usize,
-    problems: BTreeSet<(usize, &'static str, String)>,
+    problems: BTreeSet<(usize, Reason, String)>,
 }
 
 impl HostRoutes {
@@ -146,7 +146,7 @@ impl HostRoutes {
                 .problems
                 .into_iter()
                 .map(|(member, reason, message)| {
-                    (members[member].id.clone(), Objection::new(reason, message))
+                    (members[member].id.clone(), reason.because(message))
                 }),
         );
         let plain = IngressSite {
@@ -225,7 +225,7 @@ impl<'t> HostPlanner<'t> {
             for other in (0..locations.members.len()).filter(|other| *other != member) {
                 let id = &self.member(member).id;
                 let message = format!("{} responds with 500 because of {id}", locations.host);
-                self.problems.insert((other, "Closed", message));
+                self.problems.insert((other, Reason::Closed, message));
             }
             return Err(member);
         }
@@ -239,12 +239,13 @@ impl<'t> HostPlanner<'t> {
             HostPassthrough::Ignored => {
                 let why = "ssl-passthrough is ignored: it needs a host name and the path /";
                 self.problems
-                    .insert((asking, "DifferentBehaviour", why.to_owned()));
+                    .insert((asking, Reason::DifferentBehaviour, why.to_owned()));
                 Ok(None)
             }
             HostPassthrough::Closed => {
                 let why = "its host responds with 500: ssl-passthrough would evade its protection";
-                self.problems.insert((asking, "Closed", why.to_owned()));
+                self.problems
+                    .insert((asking, Reason::Closed, why.to_owned()));
                 Err(asking)
             }
         }
@@ -334,7 +335,7 @@ impl<'t> HostPlanner<'t> {
                     let message = "a path of this canary gets no requests: no Ingress serves it, \
                                    or it has an older canary";
                     self.problems
-                        .insert((member, "PathConflict", message.to_owned()));
+                        .insert((member, Reason::PathConflict, message.to_owned()));
                 }
             }
         }
@@ -590,7 +591,8 @@ impl<'t> HostPlanner<'t> {
             // Its certificate proves that a service elsewhere is the one that was meant.
             (None, Some(host)) if *host != self.locations.host && is_host_name(host) => {
                 let note = format!("auth-url: {host} needs a certificate from a public CA");
-                self.problems.insert((member, "DifferentBehaviour", note));
+                self.problems
+                    .insert((member, Reason::DifferentBehaviour, note));
                 Some(format!("https://{host}:443"))
             }
             (None, _) => None,
@@ -701,7 +703,7 @@ impl<'t> HostPlanner<'t> {
 
     fn close(&mut self, slot: &RouteSlot, why: &str) {
         let message = format!("paths of {} respond with 500: {why}", self.locations.host);
-        self.problems.insert((slot.owner, "Closed", message));
+        self.problems.insert((slot.owner, Reason::Closed, message));
         self.add_closed(slot);
     }
 

@@ -13,7 +13,7 @@ use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::NeededObject;
 use crate::resources::Resources;
 use crate::specs::{ApiResource, CertifiedHosts, IngressBackend, IngressPath, IngressSpec};
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::backends::ServicePort;
 
@@ -128,7 +128,7 @@ impl IngressPlan {
             (_, Err(why)) => Some(format!("it responds with 500: {why}")),
             (Ok(_), Ok(_)) => None,
         };
-        problems.extend(closure.map(|message| Objection::new("Closed", message)));
+        problems.extend(closure.map(|message| Reason::Closed.because(message)));
         let backends = plan.rules.values().flatten().map(|path| &path.backend);
         for backend in backends.collect::<BTreeSet<_>>() {
             let service = ResourceKind::Service.id(&id.namespace, &backend.service.name);
@@ -252,7 +252,7 @@ impl NamedCertificate {
         secret: &ResourceId,
     ) -> Result<Self, Objection> {
         let reference = reference_in(&secret.name);
-        let object = resources.certificate(secret, &reference, "NoCertificate")?;
+        let object = resources.certificate(secret, &reference, Reason::NoCertificate)?;
         Ok(NamedCertificate {
             object: object.clone(),
             names: resources

@@ -18,7 +18,7 @@ use super::snippets::{LocationModifier, NginxSnippet};
 use crate::kinds::ResourceId;
 use crate::objects::{LocationRank, PathCondition};
 use crate::specs::IngressBackend;
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::plan::matches::decoded;
 use crate::translate::plan::patterns::{PathComparer, PathOverlap, PathSet, has_known_syntax};
 
@@ -154,10 +154,7 @@ impl HostLocations {
         if let Some((other, own)) = foreign.zip(self.members.first()) {
             let host = &self.host;
             let message = format!("the tls of {other} does not redirect {host} to https; add tls");
-            problems.push((
-                own.id.clone(),
-                Objection::new("DifferentBehaviour", message),
-            ));
+            problems.push((own.id.clone(), Reason::DifferentBehaviour.because(message)));
         }
         false
     }
@@ -290,7 +287,7 @@ fn distinct_paths<'p>(
                 (_, Some(older)) if **older == plan.id => {}
                 (_, Some(older)) => {
                     let message = format!("the older {older} has the path {host}{}", path.text);
-                    conflict = Some(Objection::new("PathConflict", message));
+                    conflict = Some(Reason::PathConflict.because(message));
                 }
                 (_, None) => {
                     owners.insert(key, &plan.id);
@@ -315,7 +312,7 @@ fn widened_paths(paths: &[MemberPath<'_>]) -> BTreeMap<ResourceId, Objection> {
         let message = format!("{text} also protects {text}x and the like; Prefix would not");
         (
             own.plan.id.clone(),
-            Objection::new("DifferentBehaviour", message),
+            Reason::DifferentBehaviour.because(message),
         )
     });
     problems.collect()
@@ -419,7 +416,7 @@ fn regex_locations(
         if !own.plan.is_rejected {
             let message =
                 format!("weir lacks the syntax of {text}; paths that begin with {start:?} get 500");
-            problems.push((own.plan.id.clone(), Objection::new("Closed", message)));
+            problems.push((own.plan.id.clone(), Reason::Closed.because(message)));
         }
         let pattern = match &*start {
             "" | "/" => PathCondition::Prefix(String::new()),

@@ -18,7 +18,7 @@ use crate::budget::{Commodity, Ledger, Overdraft, RouteCost, Usage};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::objects::{NeededObject, PlannedObject, object_name, section};
 use crate::specs::{ApiResource, IngressSpec};
-use crate::status::{Objection, WantedStatuses};
+use crate::status::{Objection, Reason, WantedStatuses};
 use crate::translate::TranslationInputs;
 use crate::translate::plan::addresses::AddressBook;
 use crate::translate::plan::listeners::ListenerMode;
@@ -137,7 +137,7 @@ impl Servers {
 
         problems.extend(ports.excluded.into_iter().map(|id| {
             let message = "it is not served where a Gateway has its host or port";
-            (id, Objection::new("HostConflict", message))
+            (id, Reason::HostConflict.because(message))
         }));
         problems
     }
@@ -260,7 +260,7 @@ impl IngressServer {
                         format!("{host} responds with 500, because with all its Ingresses {why}");
                     let closed = members
                         .iter()
-                        .map(|plan| (plan.id.clone(), Objection::new("Closed", &*message)));
+                        .map(|plan| (plan.id.clone(), Reason::Closed.because(&*message)));
                     problems = closed.collect();
                     routes = HostRoutes::closed(&members[0]);
                 }
@@ -584,7 +584,7 @@ fn lack_of_certificate(
     };
     let message =
         format!("no Secret in tls has a certificate for {host:?}, so it gets {other} one");
-    Some((plan.id.clone(), Objection::new("NoCertificate", message)))
+    Some((plan.id.clone(), Reason::NoCertificate.because(message)))
 }
 
 fn status_with(addresses: &[String]) -> Arc<Value> {

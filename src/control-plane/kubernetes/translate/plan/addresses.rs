@@ -13,7 +13,7 @@ use weir_config::{KubernetesConfig, Network};
 use crate::kinds::{ResourceId, ResourceKind};
 use crate::resources::Resources;
 use crate::specs::{ApiResource, GatewayAddress, GatewaySpec};
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 
 /// Maximum number of addresses in a status.
@@ -142,11 +142,11 @@ impl AddressBook {
 pub(crate) fn lack_of_address(is_specific: bool) -> Objection {
     if is_specific {
         let message = "weir does not have these addresses, or another Gateway has one of them";
-        Objection::new("AddressNotUsable", message)
+        Reason::AddressNotUsable.because(message)
     } else {
         let message = "weir has no address for it: see service, addresses and address_pool in \
                        [kubernetes]";
-        Objection::new("AddressNotAssigned", message)
+        Reason::AddressNotAssigned.because(message)
     }
 }
 

@@ -10,7 +10,7 @@ use super::listeners::ListenerMode;
 use crate::kinds::ResourceId;
 use crate::objects::{EndpointSource, NeededObject, PlannedObject, object_name};
 use crate::specs::{ApiResource, PortSpec, ServiceSpec, ShardingSpec};
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 
 /// Maximum weight of a group in a shard rule.
@@ -237,5 +237,5 @@ impl ShardPlanner<'_> {
 }
 
 fn not_found(service: &ResourceId, reason: &str) -> Objection {
-    Objection::new("BackendNotFound", format!("{service} {reason}"))
+    Reason::BackendNotFound.because(format!("{service} {reason}"))
 }

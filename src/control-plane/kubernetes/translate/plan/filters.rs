@@ -11,7 +11,7 @@ use crate::specs::{
     AddressChange, ApiResource, CorsFilter, FilterSpec, HeaderModifier, HeaderValueSpec,
     PathModifier, RouteSpec,
 };
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 
 /// The filters that a backend may have.
 pub(crate) const OF_BACKENDS: [&str; 3] = [
@@ -29,7 +29,7 @@ pub(crate) fn check(filters: &[FilterSpec], further: &[&str]) -> Result<(), Obje
     match types.find(|kind| !OF_BACKENDS.contains(kind) && !further.contains(kind)) {
         Some(unknown) => {
             let message = format!("weir has no filter {unknown} here; its requests get 500");
-            Err(Objection::new("InvalidKind", message))
+            Err(Reason::InvalidKind.because(message))
         }
         None => Ok(()),
     }

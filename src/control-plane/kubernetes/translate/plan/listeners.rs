@@ -8,7 +8,7 @@ use crate::kinds::{GATEWAY_GROUP, ResourceId, ResourceKind};
 use crate::objects::NeededObject;
 use crate::resources::has_kind;
 use crate::specs::{ApiResource, FrontendValidation, GatewaySpec, ListenerSpec};
-use crate::status::{Objection, condition};
+use crate::status::{Objection, Reason, condition};
 use crate::translate::TranslationInputs;
 
 /// The mode of `validation` that admits clients without a valid certificate.
@@ -103,7 +103,7 @@ impl<'t> GatewayListener<'t> {
         };
         let Some(mode) = mode else {
             let message = "weir serves HTTP, HTTPS, TLS and TCP";
-            listener.rejection = Some(Objection::new("UnsupportedProtocol", message));
+            listener.rejection = Some(Reason::UnsupportedProtocol.because(message));
             return listener;
         };
         if mode.terminates_tls() {
@@ -127,13 +127,13 @@ impl<'t> GatewayListener<'t> {
             .any(|other| !mode.shares_port_with(other))
         {
             let message = "another listener has the same port and another protocol";
-            listener.rejection = Some(Objection::new("ProtocolConflict", message));
+            listener.rejection = Some(Reason::ProtocolConflict.because(message));
         }
         listener
     }
 
     fn read_certificates(&mut self, inputs: TranslationInputs<'t>, parent: &ResourceId) {
-        const INVALID: &str = "InvalidCertificateRef";
+        const INVALID: Reason = Reason::InvalidCertificateRef;
         for reference in &self.spec.tls.certificate_refs {
             match inputs.resources.certificate(parent, reference, INVALID) {
                 Ok(certificate) => {
@@ -146,7 +146,7 @@ impl<'t> GatewayListener<'t> {
             }
         }
         if self.certificates.is_empty() {
-            self.note_unresolved(Objection::new(INVALID, "tls.certificateRefs is missing"));
+            self.note_unresolved(INVALID.because("tls.certificateRefs is missing"));
         }
     }
 
@@ -157,7 +157,7 @@ impl<'t> GatewayListener<'t> {
         validation: &FrontendValidation,
     ) {
         let references = &validation.ca_certificate_refs;
-        let wrong_kind = "InvalidCACertificateKind";
+        let wrong_kind = Reason::InvalidCACertificateKind;
         match inputs
             .resources
             .ca_bundles(gateway, references, wrong_kind)
@@ -170,7 +170,7 @@ impl<'t> GatewayListener<'t> {
             }
             Ok(ca) => self.client_auth = Some(table!("listener.tls.client_auth", {"ca": ca})),
             Err(objection) => {
-                self.rejection = Some(Objection::new("NoValidCACertificate", &*objection.message));
+                self.rejection = Some(Reason::NoValidCACertificate.because(&*objection.message));
                 self.note_unresolved(objection);
             }
         }
@@ -188,7 +188,7 @@ impl<'t> GatewayListener<'t> {
             .any(|allowed| !possible.iter().any(|kind| has_kind(allowed, *kind)))
         {
             let message = "allowedRoutes has a kind that this protocol cannot serve";
-            self.note_unresolved(Objection::new("InvalidRouteKinds", message));
+            self.note_unresolved(Reason::InvalidRouteKinds.because(message));
         }
     }
 
@@ -204,19 +204,23 @@ impl<'t> GatewayListener<'t> {
 
     pub(crate) fn status(&self, generation: u64) -> Value {
         let conflict = self.rejection.as_ref().filter(|rejection| {
-            matches!(rejection.reason, "HostnameConflict" | "ProtocolConflict")
+            matches!(
+                rejection.reason,
+                Reason::HostnameConflict | Reason::ProtocolConflict
+            )
         });
         let idle = self.socket.is_none().then(|| {
             let cause = self.rejection.as_ref().or(self.unresolved.as_ref());
             let message = cause.map_or("the Gateway is not programmed", |cause| &cause.message);
-            Objection::new(
-                conflict.map_or("Invalid", |conflict| conflict.reason),
-                message,
-            )
+            conflict
+                .map_or(Reason::Invalid, |conflict| conflict.reason)
+                .because(message)
         });
         let conflicted = match conflict {
             Some(conflict) => conflict.as_condition("Conflicted", true, generation),
-            None => Objection::new("NoConflicts", "").as_condition("Conflicted", false, generation),
+            None => Reason::NoConflicts
+                .because("")
+                .as_condition("Conflicted", false, generation),
         };
         let kinds = self
             .kinds

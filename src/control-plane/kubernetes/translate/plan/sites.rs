@@ -24,7 +24,7 @@ use crate::objects::{
 };
 use crate::resources::Resources;
 use crate::specs::AllowedNamespaces;
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 
 /// The site of a host of Ingresses.
 pub(crate) struct IngressSite {
@@ -101,7 +101,7 @@ impl<'l> CopyBudget<'l> {
                        namespace has exceeded its budget (namespace_share)";
         self.short
             .into_iter()
-            .map(move |id| (id, Objection::new("Rejected", message)))
+            .map(move |id| (id, Reason::Rejected.because(message)))
     }
 
     fn grant(&mut self, routes: &CopiedRoutes<'_>) -> bool {

@@ -13,7 +13,7 @@ use super::sites::{CopyBudget, HostScope, HostScopes, SiteCache, wider_hosts};
 use crate::budget::{all_namespaces, one_namespace};
 use crate::kinds::ResourceId;
 use crate::objects::{MatchEntry, NeededObject, PlannedObject, PlannedObjects};
-use crate::status::Objection;
+use crate::status::{Objection, Reason};
 use crate::translate::TranslationInputs;
 
 /// Maximum number of hosts in one item of `tls.certificates`.
@@ -63,13 +63,10 @@ impl<'t> PlannedSockets<'t> {
             let opened = self.opened.entry(&owner.namespace).or_default();
             if *opened >= one_namespace(self.inputs.settings, LISTENERS_MAX) {
                 let message = "the namespace has exceeded its budget of ports (namespace_share)";
-                return Err(Objection::new("PortUnavailable", message));
+                return Err(Reason::PortUnavailable.because(message));
             }
             if self.all.len() >= all_namespaces(LISTENERS_MAX) {
-                return Err(Objection::new(
-                    "PortUnavailable",
-                    "weir has no room for further ports",
-                ));
+                return Err(Reason::PortUnavailable.because("weir has no room for further ports"));
             }
             *opened += 1;
         }
@@ -77,7 +74,7 @@ impl<'t> PlannedSockets<'t> {
         let hostname = &*listener.spec.hostname;
         if socket.scopes.has(hostname) {
             let message = "an earlier listener has the same port and host name";
-            return Err(Objection::new("HostnameConflict", message));
+            return Err(Reason::HostnameConflict.because(message));
         }
         if mode.terminates_tls() {
             socket.offer_all(hostname, &listener.certificates);
@@ -101,7 +98,7 @@ impl<'t> PlannedSockets<'t> {
     ) -> Result<(Arc<str>, &mut PlannedSocket<'t>), Objection> {
         let name = socket_name(addresses, port);
         if let Some(why) = self.inputs.rejections.listeners.get(&name) {
-            return Err(Objection::new("PortUnavailable", &**why));
+            return Err(Reason::PortUnavailable.because(&**why));
         }
         let socket = self
             .all
@@ -121,7 +118,7 @@ impl<'t> PlannedSockets<'t> {
             .all(|other| other.shares_port_with(mode))
         {
             let message = "an earlier listener has the same port and another protocol";
-            return Err(Objection::new("ProtocolConflict", message));
+            return Err(Reason::ProtocolConflict.because(message));
         }
         Ok((name, socket))
     }

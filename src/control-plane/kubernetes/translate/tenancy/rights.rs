@@ -2,7 +2,7 @@
 
 use super::owners::{Claimed, Denials, HostOwners};
 use crate::kinds::{ResourceId, ResourceKind};
-use crate::status::{Objection, Problems};
+use crate::status::{Problems, Reason};
 use crate::translate::TranslationInputs;
 
 /// The outcome of all claims.
@@ -47,7 +47,7 @@ impl<'t> HostRights<'t> {
                 .iter()
                 .filter(|(claimed, _)| !(claimed.is_port() && id.kind == ResourceKind::Ingress));
             for (_, why) in own.take(4) {
-                let problem = Objection::new("HostConflict", &**why);
+                let problem = Reason::HostConflict.because(&**why);
                 problems.entry((*id).clone()).or_default().push(problem);
             }
         }
