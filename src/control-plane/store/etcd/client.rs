@@ -146,7 +146,7 @@ impl EtcdClient {
             Some(WatchResponse {
                 canceled: true,
                 cancel_reason,
-            }) => Err(Error::Response(printable(&cancel_reason))),
+            }) => Err(Error::decode(&cancel_reason)),
             Some(_) => Ok(events),
             None => Err(Error::closed()),
         }
@@ -204,15 +204,48 @@ pub(super) enum Error {
     /// The member cannot be reached, or the connection broke.
     #[error("{0}")]
     Connection(String),
-    /// The member has responded with an error.
+    /// The member has responded with an error that may pass.
     #[error("{0}")]
     Response(String),
+    /// The member has rejected the request for good, so a retry is useless.
+    #[error("{0}")]
+    Rejected(String),
+    #[error("database space exceeded")]
+    Full,
 }
 
 impl Error {
     /// Returns the error for a stream that has ended before the first response.
     fn closed() -> Error {
         Error::Connection("the member closed the stream".to_owned())
+    }
+
+    /// Classifies an error that a member has sent. Its gRPC code is too coarse for that, and a
+    /// cancelled watch has none. Authentication errors may pass, because a member forgets all
+    /// tokens when it restarts.
+    fn decode(message: &str) -> Error {
+        const FINAL: [&str; 4] = [
+            "request is too large",
+            "too many operations",
+            "duplicate key",
+            "permission denied",
+        ];
+        let message = printable(message);
+        let plain = message.strip_prefix("etcdserver: ").unwrap_or(&message);
+        let text = if plain.contains("database space exceeded") {
+            return Error::Full;
+        } else if FINAL.iter().any(|text| plain.contains(text)) {
+            return Error::Rejected(plain.to_owned());
+        } else if plain.contains("no leader") {
+            "no leader: most members of etcd are down or cannot reach each other"
+        } else if plain.contains("request timed out") {
+            "etcd did not confirm in time: most of its members are down, cut off or slow"
+        } else if plain.contains("too many requests") {
+            "etcd is overloaded"
+        } else {
+            plain
+        };
+        Error::Response(text.to_owned())
     }
 }
 
@@ -228,10 +261,10 @@ impl From<tonic::Status> for Error {
         if std::error::Error::source(&status).is_some() {
             return Error::Connection(cause(&status));
         }
-        Error::Response(match status.message() {
-            "" => status.code().to_string(),
-            message => printable(message),
-        })
+        match status.message() {
+            "" => Error::Response(status.code().to_string()),
+            message => Error::decode(message),
+        }
     }
 }
 

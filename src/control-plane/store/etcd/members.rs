@@ -209,16 +209,9 @@ impl EtcdMembers {
         };
         let error = match result {
             Ok(Ok(response)) => return Ok(response),
-            Ok(Err(Error::Response(why))) if why.contains("database space exceeded") => {
-                EtcdError::Full(format!("{name}: {FULL}"))
-            }
-            Ok(Err(Error::Response(why))) if is_final(&why) => {
-                EtcdError::Rejected(format!("{name}: {}", plain(&why)))
-            }
-            Ok(Err(error)) => {
-                let why = error.to_string();
-                EtcdError::Away(format!("{name}: {}{}", plain(&why), self.hint()))
-            }
+            Ok(Err(Error::Full)) => EtcdError::Full(format!("{name}: {FULL}")),
+            Ok(Err(Error::Rejected(why))) => EtcdError::Rejected(format!("{name}: {why}")),
+            Ok(Err(why)) => EtcdError::Away(format!("{name}: {why}{}", self.hint())),
             Err(_) => {
                 let millis = limit.as_millis();
                 EtcdError::Away(format!("{name}: no response within {millis} ms"))
@@ -273,37 +266,6 @@ impl EtcdMembers {
     fn lock(&self) -> MutexGuard<'_, Option<(usize, EtcdClient)>> {
         self.client.lock()
     }
-}
-
-/// Reports whether the server has rejected the request for good, so that a retry is useless.
-/// Authentication errors are not final: a member forgets all tokens when it restarts.
-fn is_final(message: &str) -> bool {
-    [
-        "request is too large",
-        "too many operations",
-        "duplicate key",
-        "permission denied",
-    ]
-    .iter()
-    .any(|text| message.contains(text))
-}
-
-/// Returns an error of etcd in words that name the remedy, if there is one.
-fn plain(message: &str) -> &str {
-    let known = [
-        (
-            "no leader",
-            "no leader: most members of etcd are down or cannot reach each other",
-        ),
-        (
-            "request timed out",
-            "etcd did not confirm in time: most of its members are down, cut off or slow",
-        ),
-        ("too many requests", "etcd is overloaded"),
-    ];
-    let found = known.iter().find(|(text, _)| message.contains(text));
-    let plain = message.strip_prefix("etcdserver: ").unwrap_or(message);
-    found.map_or(plain, |(_, words)| words)
 }
 
 async fn password(password: &Password) -> Result<String, String> {
