@@ -249,7 +249,7 @@ impl Node {
             .try_ask("GET", "/v1/status", None, RESPONSES_AT_ONCE);
         let status: Status = serde_json::from_value(asked.ok()?.json()).unwrap();
         let adopted = status.workers.iter().map(|worker| worker.epoch).min()?;
-        (adopted > 0 && status.node.phase == "serving").then_some(adopted)
+        (adopted > 0 && status.node.phase == weir_state::LifecyclePhase::Serving).then_some(adopted)
     }
 
     /// Sends an admin request that is rejected if `epoch` is out of date (`If-Match`).

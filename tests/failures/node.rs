@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use weir_config::Config;
 use weir_fixtures::simulated::SeededRng;
-use weir_health::status::{CONNECTION_REFUSED, HealthReason, OperatorState};
+use weir_health::status::{HealthReason, OperatorState};
 use weir_health::tracker::check_queue::DueCheck;
 use weir_health::tracker::{HealthTracker, TICK};
 use weir_telemetry::traffic::{Incident, Reading, ReadingHistory};
@@ -187,8 +187,8 @@ impl Node {
             let number = (0..self.servers.len())
                 .find(|number| check.address.socket_addr() == Some(address(*number)));
             let (took, result) = match self.servers[number.unwrap()].borrow().fate() {
-                Fate::Refused => (Duration::ZERO, Err(CONNECTION_REFUSED.into())),
-                Fate::NoResponse => (check.timeout, Err("timed out".into())),
+                Fate::Refused => (Duration::ZERO, Err(HealthReason::REFUSED)),
+                Fate::NoResponse => (check.timeout, Err(HealthReason::TIMED_OUT)),
                 _ => (Duration::ZERO, Ok(Duration::from_millis(1))),
             };
             self.checks.push((now + took, check, result));

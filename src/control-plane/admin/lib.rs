@@ -52,8 +52,7 @@ pub use v1::description;
 use weir_balance::table::Table;
 use weir_base::client::ClientPrefix;
 use weir_control::interfaces::admin_interface::ControlState;
-use weir_control::tables::publisher::LifecyclePhase;
-use weir_state::SystemTraffic;
+use weir_state::{LifecyclePhase, SystemTraffic};
 use weir_telemetry::exposition::BackendDetail;
 
 use self::access::Access;
@@ -111,7 +110,7 @@ impl ApiContext {
                 let why = self.node.handle.not_ready();
                 why.map(|why| format!("this node {why}").into())
             }
-            phase => Some(status::phase_name(phase).into()),
+            phase => Some(phase.to_string().into()),
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foca::State as Known;
-use strum::{IntoStaticStr, VariantArray};
+use strum::{EnumString, IntoStaticStr, VariantArray};
 
 use super::member::NodeIdentity;
 use super::receive_window::SequenceWindow;
@@ -21,7 +21,7 @@ use super::{DatagramRejection, Moment};
 /// Shortest interval between two `Stale` responses to one node.
 const TELL_STALE_EVERY: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, VariantArray, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum PeerStatus {
     /// It responds.

@@ -12,7 +12,8 @@ use super::wire::{MalformedValue, WireReader};
 const RUNS_MAX: usize = 32;
 
 /// The phase of a node's life.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum NodePhase {
     /// The node accepts nothing new.
     Draining,

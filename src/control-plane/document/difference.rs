@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weir_config::{BackendConfig, HIDDEN, SecretSet};
-use weir_state::{ObjectChange, ValueChange};
+use weir_state::{ObjectChange, ObjectChangeKind, ValueChange};
 
 use super::secrets::changes::secrets_beside;
 use super::secrets::hiding::{hidden, shown_value};
@@ -84,19 +84,19 @@ impl ChangedObject<'_> {
     #[must_use]
     pub fn describe(&self) -> ObjectChange {
         let (change, keys) = match (self.before, self.after) {
-            (_, None) => ("removed", Vec::new()),
-            (None, _) => ("added", Vec::new()),
+            (_, None) => (ObjectChangeKind::Removed, Vec::new()),
+            (None, _) => (ObjectChangeKind::Added, Vec::new()),
             (Some(old), Some(new)) if old.value == new.value && old.secrets == new.secrets => {
-                ("moved", Vec::new())
+                (ObjectChangeKind::Moved, Vec::new())
             }
             (Some(old), Some(new)) if old.value == new.value => (
-                "changed",
+                ObjectChangeKind::Changed,
                 changed_keys(&shown_value(old), &shown_value(new))
                     .map(str::to_owned)
                     .collect(),
             ),
             (Some(old), Some(new)) => (
-                "changed",
+                ObjectChangeKind::Changed,
                 changed_keys(&old.value, &new.value)
                     .map(str::to_owned)
                     .collect(),
@@ -120,7 +120,7 @@ impl ChangedObject<'_> {
             .map(|edit| self.show(edit, old.as_ref(), new.as_ref()));
         ObjectChange {
             path: self.path.to_string(),
-            change: change.into(),
+            change,
             keys,
             values: values.collect(),
             left_out: shown.count(),

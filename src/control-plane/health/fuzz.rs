@@ -17,6 +17,7 @@ pub(crate) fn fuzz_agent(bytes: &[u8]) {
         ..
     }) = &line
     {
+        let reason = &reason.text;
         assert!(!reason.is_empty() && reason.len() <= 100, "{reason:?}");
         assert!(
             reason

@@ -8,11 +8,10 @@
 //! because a passing check would then undo what an external check has found; and letting the
 //! majority decide, because sources see different things.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 
 use strum::{EnumString, IntoStaticStr, VariantArray};
-use weir_cluster::shared_checks::TIMED_OUT;
+pub use weir_cluster::shared_checks::{CheckFailure, HealthReason};
 
 use super::Moment;
 
@@ -75,32 +74,6 @@ impl HealthStatus {
     pub fn name(self) -> &'static str {
         self.into()
     }
-}
-
-/// A reason: a fixed text, or the error that was found.
-pub type HealthReason = Cow<'static, str>;
-
-/// The reason of a failed check if the backend has refused the connection.
-pub const CONNECTION_REFUSED: &str = "connection refused";
-
-/// The reasons of a failed check if the backend has accepted the connection, but not responded.
-pub const NO_HTTP1_RESPONSE: &str = "no HTTP response";
-pub const NO_HTTP2_RESPONSE: &str = "no HTTP/2 response";
-
-/// The reason of a check that this node could not begin. It says nothing about the backend.
-pub const NO_LOCAL_RESOURCES: &str = "this node is out of ports, descriptors or memory";
-
-/// Reports whether a check has failed because of what the backend responded, and not for lack of a
-/// response. Other nodes send only the text of their reasons.
-pub(crate) fn is_response(reason: &str) -> bool {
-    let silences = [
-        TIMED_OUT,
-        NO_HTTP1_RESPONSE,
-        NO_HTTP2_RESPONSE,
-        "connect",
-        "TLS",
-    ];
-    !silences.iter().any(|silence| reason.starts_with(silence))
 }
 
 /// The role of a backend in a group whose check selects a primary.
@@ -240,7 +213,7 @@ impl Opinions {
             None => HealthSummary {
                 status: HealthStatus::Up,
                 source: None,
-                reason: HealthReason::Borrowed(""),
+                reason: HealthReason::default(),
             },
         }
     }
@@ -386,13 +359,13 @@ mod tests {
         opinions.agent_request = OperatorState::Drain;
         assert_eq!(opinions.judge().status, HealthStatus::Drain);
         opinions.agent = down("disk full");
-        assert_eq!(opinions.judge().reason, "disk full");
+        assert_eq!(opinions.judge().reason.text, "disk full");
         opinions.agent_request = OperatorState::Maint;
         assert_eq!(opinions.judge().status, HealthStatus::Maint);
         opinions.heartbeat = down("silent");
         assert_eq!(opinions.judge().source, Some(HealthSource::Heartbeat));
         opinions.verdict = down("failed");
-        assert_eq!(opinions.judge().reason, "failed");
+        assert_eq!(opinions.judge().reason.text, "failed");
         opinions.node_state = OperatorState::Maint;
         assert_eq!(opinions.judge().source, Some(HealthSource::Node));
         opinions.operator = OperatorState::Drain;

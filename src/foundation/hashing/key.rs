@@ -22,7 +22,8 @@ pub(super) const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 /// Returns the splitmix64 finisher of `value`: a bijection in which every input bit affects every
 /// output bit.
 #[inline]
-pub(super) const fn mix(mut value: u64) -> u64 {
+#[must_use]
+pub const fn mix(mut value: u64) -> u64 {
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ (value >> 31)

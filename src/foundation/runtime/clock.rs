@@ -17,7 +17,12 @@ pub fn unix_time() -> Duration {
 
 /// Returns the time since 1970 in microseconds.
 pub fn unix_micros() -> u64 {
-    u64::try_from(unix_time().as_micros()).unwrap_or(u64::MAX)
+    weir_base::time::micros(unix_time())
+}
+
+/// Returns the time since 1970 in milliseconds.
+pub fn unix_millis() -> u64 {
+    weir_base::time::millis(unix_time())
 }
 
 /// Returns the time since 1970 in milliseconds.

@@ -214,28 +214,26 @@ pub(crate) fn is_unix(fd: BorrowedFd<'_>) -> bool {
 /// sent before has not been read.
 #[must_use]
 pub fn has_hung_up(fd: BorrowedFd<'_>) -> bool {
-    let mut polled = [PollFd::from_borrowed_fd(fd, PollFlags::RDHUP)];
-    let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
-    found.is_ok() && !polled[0].revents().is_empty()
+    !poll_now(fd, PollFlags::RDHUP).is_empty()
 }
 
 /// Returns whether both directions of a connection have ended, as they have after a reset.
 #[must_use]
 pub(crate) fn is_disconnected(fd: BorrowedFd<'_>) -> bool {
-    let mut polled = [PollFd::from_borrowed_fd(fd, PollFlags::empty())];
+    poll_now(fd, PollFlags::empty()).contains(PollFlags::HUP)
+}
+
+/// Returns the events of a socket without waiting; none if that fails.
+fn poll_now(fd: BorrowedFd<'_>, wanted: PollFlags) -> PollFlags {
+    let mut polled = [PollFd::from_borrowed_fd(fd, wanted)];
     let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
-    found.is_ok() && polled[0].revents().contains(PollFlags::HUP)
+    found.map_or(PollFlags::empty(), |_| polled[0].revents())
 }
 
 /// Returns whether the other end has sent data or finished sending, or reset the connection.
 #[must_use]
 pub fn has_input(fd: BorrowedFd<'_>) -> bool {
-    let mut polled = [PollFd::from_borrowed_fd(
-        fd,
-        PollFlags::IN | PollFlags::RDHUP,
-    )];
-    let found = rustix::event::poll(&mut polled, Some(&Timespec::default()));
-    found.is_ok() && !polled[0].revents().is_empty()
+    !poll_now(fd, PollFlags::IN | PollFlags::RDHUP).is_empty()
 }
 
 /// Returns the address of this end; [`UNIX_CLIENT`] for a unix socket.

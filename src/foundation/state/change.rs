@@ -4,6 +4,7 @@ use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use crate::{Word, is_default};
 
@@ -85,12 +86,24 @@ pub struct RecentChange {
     pub unrecorded: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, Display, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum ObjectChangeKind {
+    Added,
+    #[default]
+    Changed,
+    Moved,
+    Removed,
+}
+
 /// The difference between two versions of an object.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct ObjectChange {
     pub path: String,
     /// `added`, `changed`, `moved` or `removed`.
-    pub change: Word,
+    #[schemars(with = "String")]
+    pub change: ObjectChangeKind,
     /// The keys that change.
     pub keys: Vec<String>,
     /// The first of the values that change.
@@ -121,9 +134,9 @@ impl ObjectChange {
             let key = &value.key;
             let before = value.before.as_deref().unwrap_or("(not set)");
             let after = value.after.as_deref().unwrap_or("(not set)");
-            match &*self.change {
-                "added" => format!("{key} {after}"),
-                "removed" => format!("{key} {before}"),
+            match self.change {
+                ObjectChangeKind::Added => format!("{key} {after}"),
+                ObjectChangeKind::Removed => format!("{key} {before}"),
                 _ => format!("{key} {before} -> {after}"),
             }
         });
@@ -145,7 +158,7 @@ impl ObjectChange {
 impl fmt::Display for ObjectChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.path)?;
-        if self.change != "changed" {
+        if self.change != ObjectChangeKind::Changed {
             write!(f, " {}", self.change)?;
         }
         let values = self.value_lines(LINE_VALUES_MAX);

@@ -30,7 +30,8 @@ pub use backend::{
     Pollers, Transition,
 };
 pub use change::{
-    Change, IdleBackend, ObjectChange, RecentChange, RecentChanges, Reload, ValueChange,
+    Change, IdleBackend, ObjectChange, ObjectChangeKind, RecentChange, RecentChanges, Reload,
+    ValueChange,
 };
 pub use explanation::{
     Candidate, Choice, Estimate, Explanation, LocalResponse, PickedBackend, PrefixScore,
@@ -44,8 +45,9 @@ pub use live::{
 };
 pub use node::{
     AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
-    HealthEvent, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile, ReadableFormats,
-    RejectedBackend, Shard, Site, SiteLog, Status, Store, TokenKeys, Worker,
+    HealthEvent, LifecyclePhase, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile,
+    ReadableFormats, RejectedBackend, Shard, Site, SiteLog, Status, Store, StoreSight, TokenKeys,
+    Worker, WorkerStatus,
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,
@@ -65,7 +67,7 @@ pub use shard_load::{
     ShardKeyLoad, ShardLoad, ShardTop,
 };
 pub use traffic::{AddedLatency, Latency, SystemTraffic, TrafficPercentiles};
-pub use trial::{Trial, TrialComparison, TrialFigures};
+pub use trial::{Trial, TrialComparison, TrialFigures, TrialState};
 
 /// A word from a fixed list, such as a status or a source.
 pub type Word = Cow<'static, str>;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use crate::{AttentionItem, Backend, Latency, SystemTraffic, Transition, Word, is_default};
 
@@ -65,6 +66,20 @@ pub struct TokenKeys {
     pub failure: Option<String>,
 }
 
+/// The phase of a node between its start and its end.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Display, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum LifecyclePhase {
+    /// The node accepts no new connections.
+    Draining,
+    /// Every worker has adopted a table.
+    Serving,
+    /// Not every worker has adopted its first table.
+    #[default]
+    Starting,
+}
+
 /// The process that responds.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct Node {
@@ -73,7 +88,8 @@ pub struct Node {
     pub pid: u32,
     pub uptime_ms: u64,
     /// `starting`, `serving` or `draining`.
-    pub phase: Word,
+    #[schemars(with = "String")]
+    pub phase: LifecyclePhase,
     /// Why `/ready` returns 503.
     pub not_ready: Option<String>,
     /// Path of the configuration file.
@@ -110,11 +126,22 @@ pub struct Epoch {
     pub backends_hash: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, Display, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum WorkerStatus {
+    #[default]
+    Running,
+    Stopped,
+    Died,
+}
+
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct Worker {
     pub worker: usize,
     /// `running`, `stopped` or `died`.
-    pub state: Word,
+    #[schemars(with = "String")]
+    pub state: WorkerStatus,
     /// `io_uring` or `epoll`.
     pub io: Word,
     /// The epoch by which it routes new requests.
@@ -135,11 +162,21 @@ pub struct Worker {
     pub log_dropped: u64,
 }
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StoreSight {
+    #[default]
+    Current,
+    Away,
+    Untrusted,
+}
+
 /// The state of a shared store, as this node sees it.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct Store {
     /// `current`, `away` or `untrusted`.
-    pub sight: Word,
+    #[schemars(with = "String")]
+    pub sight: StoreSight,
     pub why: Option<String>,
     pub revision: u64,
     /// The revision that this node serves.

@@ -5,12 +5,25 @@ use serde::{Deserialize, Serialize};
 
 use super::Word;
 
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrialState {
+    #[default]
+    Running,
+    Stopped,
+    Accepted,
+    Reverted,
+    UnsureKept,
+    UnsureReverted,
+}
+
 /// The trial that is running, or the last one: the response of `/v1/trial`.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct Trial {
     /// `running`; `stopped` if this node has taken the change back but has not stored that yet; or
     /// the result: `accepted`, `reverted`, `unsure_kept` or `unsure_reverted`.
-    pub state: Word,
+    #[schemars(with = "String")]
+    pub state: TrialState,
     pub since_ms: u64,
     /// When it ends at the latest, or has ended.
     pub until_ms: u64,

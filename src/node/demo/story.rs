@@ -137,14 +137,14 @@ impl<'s> Story<'s> {
         ))?;
         let began = Instant::now();
         // Its exit code is 1 if the change is reverted.
-        let trial = self.show_and_run("weir ctl trial wait")?.text;
+        let trial = self.show_and_run("weir ctl trial wait")?;
         let seconds = began.elapsed().as_secs_f64();
-        print_lines(&trial, |line| !line.contains("on node:"));
+        print_lines(&trial.text, |line| !line.contains("on node:"));
         let during = self.finish(&recording, Vec::new())?.only(is_of_shop);
-        if trial.starts_with("trial accepted") {
+        if trial.is_success {
             self.run("weir ctl site set shop group=web")?;
         }
-        if !trial.starts_with("trial reverted") || !trial.contains("site shop: errors") {
+        if trial.is_success || !trial.text.contains("site shop: errors") {
             return verdict(false, "the trial did not find the errors.".to_owned());
         }
         let after = self.sample(150, is_of_shop)?.only(is_of_shop);

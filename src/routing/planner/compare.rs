@@ -24,14 +24,14 @@ use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::ShardTarget;
 use weir_balance::table::{Backend, BackendState, Group, Table};
 use weir_base::id::{BackendIndex, GroupIndex, GroupSlot, ShardIndex, WorkerId};
+use weir_state::{GroupPlan, RoutePlan, Share, Sides, Unserved};
 
 mod routes;
 mod rules;
 #[cfg(test)]
 mod tests;
 
-pub use routes::{RouteChange, RouteTarget};
-pub use rules::{MovedKeys, RuleChange, SamplingMethod, handed_over};
+pub use rules::{RuleChange, SamplingMethod, handed_over};
 
 /// Default number of sampled keys.
 pub const KEYS_DEFAULT: u32 = 65_536;
@@ -68,49 +68,13 @@ impl KeySample<'_> {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Comparison {
     /// Routes whose destination changes, by listener and name.
-    pub routes: Vec<RouteChange>,
+    pub routes: Vec<RoutePlan>,
     /// Every shard rule of either table, by name.
     pub shards: Vec<RuleChange>,
     /// Groups, and label subsets of groups, that differ between the tables, by name.
-    pub groups: Vec<GroupChange>,
+    pub groups: Vec<GroupPlan>,
     /// Groups that would get requests but have no backend that takes them.
     pub unserved: Vec<Unserved>,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct GroupChange {
-    pub name: Arc<str>,
-    /// The labels that define the subset, if this is a subset of the group.
-    pub required: Arc<[Arc<str>]>,
-    /// The policy before; `None` if the group is new.
-    pub policy_before: Option<&'static str>,
-    /// The policy after; `None` if the group is removed.
-    pub policy_after: Option<&'static str>,
-    /// The share of keys that move to another backend, if both policies hash the same key.
-    pub moved: Option<f64>,
-    /// The share of each backend.
-    pub backends: Vec<Share>,
-}
-
-/// A share of the whole, before and after.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Share {
-    /// The group or backend that gets this share; `None` for keys that are not placed anywhere.
-    pub name: Option<String>,
-    pub before: f64,
-    pub after: f64,
-}
-
-/// A group without a backend that is ready and has a weight.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unserved {
-    pub group: Arc<str>,
-    /// The labels that the group's backends must have.
-    pub required: Arc<[Arc<str>]>,
-    /// The listeners and shard rules that lead to the group.
-    pub reached_by: Vec<String>,
-    /// Whether the change is the reason.
-    pub is_new: bool,
 }
 
 /// Compares the table before a change with the one after it, with `keys` sampled keys.
@@ -132,7 +96,7 @@ pub fn shares(table: &Table, keys: u32) -> Vec<RuleChange> {
     rules::compare(table, table, keys.into())
 }
 
-fn groups(before: &Table, after: &Table, keys: KeySample<'_>) -> Vec<GroupChange> {
+fn groups(before: &Table, after: &Table, keys: KeySample<'_>) -> Vec<GroupPlan> {
     let old: BTreeMap<GroupSelector<'_>, &Group> = by_name(before);
     let new: BTreeMap<GroupSelector<'_>, &Group> = by_name(after);
     let names: BTreeSet<GroupSelector<'_>> = old.keys().chain(new.keys()).copied().collect();
@@ -176,7 +140,7 @@ fn group(
     old: Option<&Group>,
     new: Option<&Group>,
     keys: KeySample<'_>,
-) -> GroupChange {
+) -> GroupPlan {
     let comparable = old.zip(new).is_some_and(|(old, new)| {
         let places = |group: &Group| group.policy.kind().needs_key();
         places(old) && places(new) && old.hash_on == new.hash_on
@@ -188,12 +152,14 @@ fn group(
         counts.entry(old).or_default().0 += 1;
         counts.entry(new).or_default().1 += 1;
     }
-    let policy = |group: Option<&Group>| group.map(|group| group.policy.kind().name());
-    GroupChange {
-        name: Arc::clone(name),
-        required: Arc::clone(required),
-        policy_before: policy(old),
-        policy_after: policy(new),
+    let policy = |group: Option<&Group>| group.map(|group| group.policy.kind().name().into());
+    GroupPlan {
+        name: name.to_string(),
+        require: required.iter().map(ToString::to_string).collect(),
+        policy: Sides {
+            before: policy(old),
+            after: policy(new),
+        },
         moved: comparable.then(|| share(moved, keys.count.into())),
         backends: parts(counts, keys.count.into()),
     }
@@ -259,10 +225,10 @@ fn unserved(before: &Table, after: &Table) -> Vec<Unserved> {
         .map(|(index, reached_by)| {
             let group = after.group(index);
             Unserved {
-                group: Arc::clone(&group.name),
-                required: Arc::clone(&group.required),
+                group: group.name.to_string(),
+                require: required_labels(group),
                 reached_by: reached_by.into_iter().collect(),
-                is_new: !was_unserved(group),
+                new: !was_unserved(group),
             }
         })
         .collect()
@@ -271,6 +237,10 @@ fn unserved(before: &Table, after: &Table) -> Vec<Unserved> {
 fn is_served(group: &Group) -> bool {
     let takes = |backend: &Backend| backend.state == BackendState::Ready && backend.weight > 0;
     group.backends.iter().any(takes)
+}
+
+fn required_labels(group: &Group) -> Vec<String> {
+    group.required.iter().map(ToString::to_string).collect()
 }
 
 /// Returns the groups that requests can reach, with the sites, listeners and rules that lead there.

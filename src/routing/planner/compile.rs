@@ -72,23 +72,36 @@ pub struct OpenListener {
 }
 
 /// A problem that did not prevent the table from being compiled.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanWarning {
     /// A listener that stays open keeps its backlog; a new backlog needs a new socket.
+    #[error("listener {listener}: the backlog stays at {backlog} until the listener is reopened")]
     BacklogKept {
         listener: Arc<str>,
         /// The backlog in use.
         backlog: u32,
     },
     /// The file of a unix socket that stays open keeps its permissions and its owner.
+    #[error(
+        "listener {listener}: unix_socket does not apply to a socket that is already \
+         open; change the file with chmod and chown, or use another path"
+    )]
     SocketFileKept { listener: Arc<str> },
     /// A name yields more addresses than [`ADDRESSES_MAX`].
+    #[error(
+        "group {group}: backend {backend} has more than {ADDRESSES_MAX} addresses; the \
+         rest is ignored"
+    )]
     NameCut {
         group: Arc<str>,
         /// The backend as configured.
         backend: Arc<str>,
     },
     /// Backends are left out because the table has no room for them.
+    #[error(
+        "group {group}: {left_out} backends are not used, because {shortage}; {}",
+        shortage.fix()
+    )]
     NoRoom {
         group: Arc<str>,
         /// The number of backends that are left out.
@@ -96,21 +109,40 @@ pub enum PlanWarning {
         shortage: Shortage,
     },
     /// A name has no addresses.
+    #[error("group {group}: backend {backend} does not resolve; it gets no traffic")]
     NameUnresolved {
         group: Arc<str>,
         /// The backend as configured.
         backend: Arc<str>,
     },
     /// A backend is left out because of its address.
+    #[error("{0}")]
     BackendRejected(RejectedBackend),
     /// The weights of a group are rounded, because backends would take turns in too long a cycle.
+    #[error(
+        "group {group}: the weights need a cycle of more than 4096 turns and are rounded \
+         to fit; smaller numbers with the same ratio are exact"
+    )]
     WeightsScaled { group: Arc<str> },
     /// A group has the policy `prefix`, but the replicas in Kubernetes form no cluster.
+    #[error(
+        "group {group}: without [cluster], a replica does not know where the others have \
+         sent a prefix; add [cluster], or run one replica"
+    )]
     PrefixesUnshared { group: Arc<str> },
     /// A group no longer accepts the secret of its sessions. Only a dry run finds this.
+    #[error(
+        "group {group}: its sessions end, because sticky.secret changes; to keep them, \
+         write a list of the new secret and the current one"
+    )]
     SecretDropped { group: Arc<str> },
     /// Only running processes will know the previous name of a group with sticky cookies. Only a
     /// dry run finds this.
+    #[error(
+        "group {group}: its sticky cookies have its previous name, which a node forgets at \
+         a restart or an upgrade; to keep idle sessions beyond that, write \
+         hash_name = \"{previous}\""
+    )]
     CookiesRenamed { group: Arc<str>, previous: Arc<str> },
 }
 
@@ -138,62 +170,6 @@ impl fmt::Display for RejectedBackend {
             f,
             "group {group}: backend {backend} at {address} is not used: that {rejection}; {fix}"
         )
-    }
-}
-
-impl fmt::Display for PlanWarning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PlanWarning::BacklogKept { listener, backlog } => write!(
-                f,
-                "listener {listener}: the backlog stays at {backlog} until the listener is reopened"
-            ),
-            PlanWarning::SocketFileKept { listener } => write!(
-                f,
-                "listener {listener}: unix_socket does not apply to a socket that is already \
-                 open; change the file with chmod and chown, or use another path"
-            ),
-            PlanWarning::SecretDropped { group } => write!(
-                f,
-                "group {group}: its sessions end, because sticky.secret changes; to keep them, \
-                 write a list of the new secret and the current one"
-            ),
-            PlanWarning::CookiesRenamed { group, previous } => write!(
-                f,
-                "group {group}: its sticky cookies have its previous name, which a node forgets at \
-                 a restart or an upgrade; to keep idle sessions beyond that, write \
-                 hash_name = \"{previous}\""
-            ),
-            PlanWarning::NameCut { group, backend } => write!(
-                f,
-                "group {group}: backend {backend} has more than {ADDRESSES_MAX} addresses; the \
-                 rest is ignored"
-            ),
-            PlanWarning::NoRoom {
-                group,
-                left_out,
-                shortage,
-            } => write!(
-                f,
-                "group {group}: {left_out} backends are not used, because {shortage}; {}",
-                shortage.fix()
-            ),
-            PlanWarning::NameUnresolved { group, backend } => write!(
-                f,
-                "group {group}: backend {backend} does not resolve; it gets no traffic"
-            ),
-            PlanWarning::BackendRejected(backend) => write!(f, "{backend}"),
-            PlanWarning::PrefixesUnshared { group } => write!(
-                f,
-                "group {group}: without [cluster], a replica does not know where the others have \
-                 sent a prefix; add [cluster], or run one replica"
-            ),
-            PlanWarning::WeightsScaled { group } => write!(
-                f,
-                "group {group}: the weights need a cycle of more than 4096 turns and are rounded \
-                 to fit; smaller numbers with the same ratio are exact"
-            ),
-        }
     }
 }
 

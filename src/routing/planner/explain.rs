@@ -9,6 +9,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use strum::IntoStaticStr;
 use weir_balance::backends::judgement::{Estimate, estimate};
 use weir_balance::backends::policy::{
     AttemptedBackends, NoPick, PickRequest, PickState, PrefixRating, pick, prefix_ratings,
@@ -29,6 +30,7 @@ use weir_balance::table::{Backend, BackendState, Group, Listener, Protocol, Tabl
 use weir_base::id::{BackendIndex, GroupIndex, ShardIndex, WorkerId};
 use weir_base::limits::SHARD_CHAIN_MAX;
 use weir_config::RouteAction;
+use weir_state::RuleLines;
 use weir_tls::ClientCertificate;
 
 mod access;
@@ -41,7 +43,6 @@ mod responses;
 mod tests;
 
 pub use access::AccessExplanation;
-pub use changes::RuleChanges;
 
 /// A request that is not sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -149,13 +150,14 @@ pub struct Explanation {
     /// The response, if weir itself sends it: the status, and the URL of a redirect.
     pub response: Option<(u16, Option<String>)>,
     /// The changes made by rules, in the order in which they apply to the request.
-    pub changes: Vec<RuleChanges>,
+    pub changes: Vec<RuleLines>,
     /// Sentences about the mirror, retries, clients that leave and the age of connections.
     pub handling: Vec<String>,
 }
 
 /// The destination of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum RouteOutcome {
     /// The backends may read the path, the method or a header differently.
     Ambiguous,
@@ -182,7 +184,8 @@ pub struct ShardExplanation {
 }
 
 /// The result of extracting a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum KeyLookup {
     /// The key is in a body with a content coding.
     Compressed,
@@ -223,7 +226,8 @@ pub struct CandidateBackend {
     pub can: Eligibility,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Eligibility {
     /// Only while no other backend can be used.
     Backup,
@@ -235,26 +239,10 @@ pub enum Eligibility {
     Ejected,
     /// Down according to this node.
     Unavailable,
+    #[strum(serialize = "weight 0")]
     Weightless,
     /// Can be chosen.
     Yes,
-}
-
-impl Eligibility {
-    /// Returns the text shown to users.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Eligibility::Backup => "backup",
-            Eligibility::Drain => "drain",
-            Eligibility::Full => "full",
-            Eligibility::Maint => "maint",
-            Eligibility::Ejected => "ejected",
-            Eligibility::Unavailable => "unavailable",
-            Eligibility::Weightless => "weight 0",
-            Eligibility::Yes => "yes",
-        }
-    }
 }
 
 /// Explains how a request on `listener` would be routed at `now_micros`.
@@ -357,7 +345,7 @@ fn explain_changes(
     explanation: &Explanation,
     sketch: &HypotheticalRequest,
     visible: &HypotheticalRequest,
-) -> Vec<RuleChanges> {
+) -> Vec<RuleLines> {
     let group = match explanation.outcome {
         RouteOutcome::Group(group) => Some(table.group(group)),
         _ => None,

@@ -46,7 +46,8 @@ const LATENCY_OFFSET_MICROS: f64 = 1000.0;
 const SCORE_STEPS: f64 = 1024.0;
 
 /// A figure by which both sides are compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, VariantArray)]
+#[strum(serialize_all = "snake_case")]
 pub enum TrialMeasure {
     Errors,
     Rejections,
@@ -218,17 +219,6 @@ impl TrialMeasure {
             TrialMeasure::Unanswered => format!("{:.1} %", 100.0 * figures.unanswered),
             TrialMeasure::Latency => format!("{:.1} ms", figures.latency_micros / 1000.0),
         }
-    }
-}
-
-impl fmt::Display for TrialMeasure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            TrialMeasure::Errors => "errors",
-            TrialMeasure::Rejections => "rejections",
-            TrialMeasure::Unanswered => "unanswered",
-            TrialMeasure::Latency => "latency",
-        })
     }
 }
 

@@ -53,7 +53,7 @@ pub(super) struct ApiReply {
 /// When the node cannot be reached, does not respond in time, or its response is invalid.
 pub(super) fn ask(asking: &NodeOptions, request: &ApiRequest) -> io::Result<ApiReply> {
     let reply = ask_once(asking, request)?;
-    // weir 0.10 does not know which strings of a file are secrets.
+    // weir 0.10 does not know which strings of a file are secrets, and has no code for that.
     if reply.status == 422 && reply.body.to_string().contains("unknown field `secrets`") {
         let mut request = request.clone();
         if let Some(body) = &mut request.body

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 use weir_cli::{NodeOptions, TrialArgs, stderr};
-use weir_state::Trial;
+use weir_state::{Trial, TrialState};
 
 use super::client::{ApiRequest, ask};
 use super::request::encoded;
@@ -68,16 +68,17 @@ pub(super) fn wait(node: &NodeOptions) -> CtlExit {
         Err(error) => return failed(&error),
     };
     let mut stopped_asks = 0;
-    let trial = loop {
+    let (trial, state) = loop {
         let trial = match ask(node, &request) {
             Err(error) => return failed(&error),
             Ok(reply) if !reply.done => return rejected(node, &request, &reply),
             Ok(reply) => reply.body,
         };
-        match trial["state"].as_str() {
-            Some("running") => {}
-            Some("stopped") if stopped_asks < STOPPED_ASKS_MAX => stopped_asks += 1,
-            _ => break trial,
+        let state = TrialState::deserialize(&trial["state"]).ok();
+        match state {
+            Some(TrialState::Running) => {}
+            Some(TrialState::Stopped) if stopped_asks < STOPPED_ASKS_MAX => stopped_asks += 1,
+            _ => break (trial, state),
         }
         runtime.block_on(async { sleep(ASK_EVERY).await });
     };
@@ -86,8 +87,8 @@ pub(super) fn wait(node: &NodeOptions) -> CtlExit {
     } else {
         show(ResponseFormat::Trial, &trial)
     };
-    match trial["state"].as_str() {
-        Some("accepted" | "unsure_kept") => exit,
+    match state {
+        Some(TrialState::Accepted | TrialState::UnsureKept) => exit,
         _ => CtlExit::Rejected,
     }
 }

@@ -300,12 +300,7 @@ impl<'s> World<'s> {
 
 /// Returns the number of balancers.
 fn balancer_count(entrant: &Entrant) -> usize {
-    let nodes = &entrant.nodes;
-    match nodes.view {
-        LoadView::Cluster | LoadView::Snapshot { .. } => 1,
-        LoadView::Worker => nodes.count * nodes.workers,
-        LoadView::Node => nodes.count,
-    }
+    entrant.nodes.count * entrant.nodes.workers / workers_per_balancer(entrant)
 }
 
 /// Returns the number of workers of each balancer.

@@ -2,11 +2,12 @@
 
 use std::cell::LazyCell;
 
+use weir_balance::backends::availability::BreakerState;
 use weir_balance::backends::judgement::Avoidance;
 use weir_balance::table::{Backend, Group};
 use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
-use weir_health::status::BackendRole;
+use weir_health::status::{BackendRole, HealthStatus};
 use weir_planner::rebalance::LoadModel;
 use weir_state::Severity::{Critical, Notice, Warning};
 use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, Status};
@@ -51,8 +52,8 @@ pub(super) fn find(
             if brief.role == Some(BackendRole::Replica) && has_traffic {
                 return None;
             }
-            if brief.status == "down" {
-                return Some((&*backend.id, &*brief.reason));
+            if brief.status == Some(HealthStatus::Down) {
+                return Some((&*backend.id, &*brief.reason.text));
             }
             let is_ejected = backend.standing.word().is_ejected();
             is_ejected.then_some((&*backend.id, "ejected"))
@@ -201,9 +202,11 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
     let subject = || AttentionSubject::Group(name.clone());
     let list_requests = || format!("weir ctl request list --group {}", quoted(name));
     // A breaker is open only for seconds. For the rest of an outage it is half-open.
-    let breaker = match &*group.breaker {
-        "open" => Some((Critical, "no requests", "open")),
-        "half_open" => Some((Warning, "few requests", "half-open until one is answered")),
+    let breaker = match group.breaker.parse() {
+        Ok(BreakerState::Open) => Some((Critical, "no requests", "open")),
+        Ok(BreakerState::HalfOpen) => {
+            Some((Warning, "few requests", "half-open until one is answered"))
+        }
         _ => None,
     };
     if let Some((severity, share, state)) = breaker {

@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use strum::VariantArray;
+use weir_cluster::PeerStatus;
 use weir_control::certificates::expiry_warnings;
 use weir_control::changes::DAMAGE_ADVICE;
 use weir_state::Severity::{Critical, Notice, Warning};
-use weir_state::{AttentionKind as Kind, AttentionSubject, Member, Overload, Status, Store, Trial};
+use weir_state::{
+    AttentionKind as Kind, AttentionSubject, LifecyclePhase, Member, Overload, Status, Store,
+    StoreSight, Trial, TrialState, WorkerStatus,
+};
 use weir_telemetry::overload::{OverloadAction, Resource};
 use weir_tls::TlsFiles;
 
@@ -23,7 +27,7 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
     in_status(list, status);
     for worker in sources.recent.silent_workers() {
         let state = status.workers.get(worker);
-        if state.is_some_and(|worker| worker.state == "running") {
+        if state.is_some_and(|worker| worker.state == WorkerStatus::Running) {
             let text = format!("worker {worker} does not respond");
             list.add(Critical, Kind::WorkerSilent, text);
         }
@@ -77,13 +81,13 @@ pub(super) fn in_status(list: &mut AttentionList, status: &Status) {
     for worker in status
         .workers
         .iter()
-        .filter(|worker| worker.state == "died")
+        .filter(|worker| worker.state == WorkerStatus::Died)
     {
         let text = format!("worker {} has died", worker.worker);
         list.add(Critical, Kind::WorkerDied, text);
     }
     if let Some(why) = &node.not_ready {
-        let severity = if node.phase == "serving" {
+        let severity = if node.phase == LifecyclePhase::Serving {
             Critical
         } else {
             Notice
@@ -139,7 +143,7 @@ fn resources(list: &mut AttentionList, overload: &Overload) {
 }
 
 fn store(list: &mut AttentionList, store: &Store) {
-    let (state, remedy) = if store.sight == "untrusted" {
+    let (state, remedy) = if store.sight == StoreSight::Untrusted {
         (
             "the store is not trusted",
             "if etcd has lost its data, run weir ctl store restore on the newest node",
@@ -178,11 +182,12 @@ fn store(list: &mut AttentionList, store: &Store) {
 fn other_node(list: &mut AttentionList, member: &Member) {
     let name = &member.node;
     let subject = || AttentionSubject::Node(name.clone());
-    match &*member.standing {
-        "alive" => {}
+    let standing = &member.standing;
+    match standing.parse() {
+        Ok(PeerStatus::Alive) => {}
         // It was stopped on purpose.
-        "left" => return,
-        standing => {
+        Ok(PeerStatus::Left) => return,
+        _ => {
             list.add(Warning, Kind::Node, format!("node {name} is {standing}"))
                 .about(subject())
                 .rank(1);
@@ -217,8 +222,8 @@ fn trial(list: &mut AttentionList, trial: &Trial, now_ms: u64) {
         changes += " and more";
     }
     let is_recent = now_ms < trial.until_ms.saturating_add(REVERT_SHOWN_MS);
-    let (kind, text) = match &*trial.state {
-        "running" => {
+    let (kind, text) = match trial.state {
+        TrialState::Running => {
             let seconds = trial.until_ms.saturating_sub(now_ms) / 1000;
             let share = trial.share;
             let text = format!(
@@ -227,7 +232,7 @@ fn trial(list: &mut AttentionList, trial: &Trial, now_ms: u64) {
             );
             (Kind::TrialRunning, text)
         }
-        "stopped" | "reverted" | "unsure_reverted" if is_recent => {
+        TrialState::Stopped | TrialState::Reverted | TrialState::UnsureReverted if is_recent => {
             let reason = trial.reason.as_deref().unwrap_or("it has ended");
             let text = format!("the trial of {changes} was reverted: {reason}");
             (Kind::TrialReverted, text)

@@ -97,7 +97,7 @@ fn node_store_cluster_and_trial_are_reported_worst_first() {
             ..Overload::default()
         },
         store: Some(Store {
-            sight: "away".into(),
+            sight: weir_state::StoreSight::Away,
             why: Some("timed out".to_owned()),
             ..Store::default()
         }),
@@ -107,7 +107,7 @@ fn node_store_cluster_and_trial_are_reported_worst_first() {
             member("c", "left"),
         ],
         trial: Some(Trial {
-            state: "running".into(),
+            state: weir_state::TrialState::Running,
             until_ms: 70_000,
             share: 10,
             changes: vec!["sites/shop".to_owned()],
@@ -129,7 +129,7 @@ fn node_store_cluster_and_trial_are_reported_worst_first() {
             "notice: a change is on trial for 10 % of the clients, with 60 s left: sites/shop",
         ]
     );
-    status.trial.as_mut().unwrap().state = "reverted".into();
+    status.trial.as_mut().unwrap().state = weir_state::TrialState::Reverted;
     assert!(found(&status)[3].contains("the trial of sites/shop was reverted"));
     status.at_ms += 3_600_000;
     assert_eq!(found(&status).len(), 3);

@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 
-use weir_balance::table::{Backend, BackendState, Group};
+use weir_balance::table::{Backend, Group};
 use weir_base::id::BackendSlot;
 use weir_config::BackendAddress;
 use weir_control::changes::request::Snapshot;
 use weir_control::health::{HealthBrief, HealthHandle};
 use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
+use weir_health::status::HealthStatus;
 use weir_planner::registry::BackendEntry;
 use weir_state as state;
 use weir_telemetry::quantiles::Buckets;
@@ -78,7 +79,9 @@ pub(crate) fn backends(
         }
         shown.extend(unresolved(snapshot, &family, group, filter));
     }
-    shown.retain(|backend| !filter.down || backend.ejected || backend.status == "down");
+    shown.retain(|backend| {
+        !filter.down || backend.ejected || backend.status.parse() == Ok(HealthStatus::Down)
+    });
     shown
 }
 
@@ -133,9 +136,9 @@ fn counted(entry: &BackendEntry, health: HealthBrief, filter: &BackendFilter) ->
     let buckets = Buckets::from_histograms(entry.stats.iter().map(|worker| &worker.latency));
     let micros = entry.stats.sum(|worker| worker.latency.sum_micros());
     state::Backend {
-        status: health.status.into(),
+        status: health.status.map_or("unknown", HealthStatus::name).into(),
         source: health.source.map(Into::into),
-        reason: health.reason.into_owned(),
+        reason: health.reason.text.into_owned(),
         role: health.role.map(|role| <&str>::from(role).into()),
         since_ms: health.since_ms,
         ejected_until_ms: health.ejected_until_ms,
@@ -161,13 +164,5 @@ pub(crate) fn backend_counters(entry: &BackendEntry) -> state::Backend {
         ejected: entry.standing.word().is_ejected(),
         in_flight: entry.load.in_flight(),
         ..entry.stats.totals()
-    }
-}
-
-pub(crate) fn state_name(state: BackendState) -> &'static str {
-    match state {
-        BackendState::Drain => "drain",
-        BackendState::Maint => "maint",
-        BackendState::Ready => "ready",
     }
 }

@@ -2,7 +2,7 @@
 
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::site::Route;
-use weir_balance::table::{Protocol, Table};
+use weir_balance::table::Table;
 use weir_control::tables::metadata::TableMetadata;
 use weir_planner::registry::ListenerEntry;
 use weir_state as state;
@@ -58,10 +58,7 @@ fn listener(entry: &ListenerEntry, table: &Table) -> state::Listener {
     let heads = Buckets::from_histograms(entry.stats.iter().map(|worker| &worker.head_latency));
     let head_micros = entry.stats.sum(|worker| worker.head_latency.sum_micros());
     state::Listener {
-        protocol: now.map(|now| match now.config.protocol {
-            Protocol::Http => "http".into(),
-            Protocol::Tcp => "tcp".into(),
-        }),
+        protocol: now.map(|now| now.config.protocol.name().into()),
         leads_to: now.map_or_else(Vec::new, |now| {
             let routes = now.sites.iter().flat_map(|site| &site.routes);
             leads_to(routes, now.relay_to, table)

@@ -94,12 +94,7 @@ fn with_version(report: Option<&cluster::NodeVersion>) -> Member {
 fn reported(state: &cluster::NodeState) -> EpochOfNode {
     let workers = state.workers.iter();
     EpochOfNode {
-        phase: match state.phase {
-            cluster::NodePhase::Draining => "draining".into(),
-            cluster::NodePhase::Left => "left".into(),
-            cluster::NodePhase::Serving => "serving".into(),
-            cluster::NodePhase::Starting => "starting".into(),
-        },
+        phase: <&str>::from(state.phase).into(),
         epoch: state.epoch.revision(),
         found: state.epoch.found(),
         adopted: state.adopted().revision(),

@@ -12,13 +12,14 @@ mod trial;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-pub(super) use backends::{BackendFilter, backend_counters, backends, state_name};
+pub(super) use backends::{BackendFilter, backend_counters, backends};
 pub(super) use listeners::listener_counters;
 pub(super) use shards::Shares;
 pub(super) use trial::trial;
 use weir_balance::table::Group;
 use weir_config::{AddressRejection, PolicyKind};
 use weir_planner::compile::RejectedBackend;
+use weir_runtime::clock::unix_millis;
 use weir_state as state;
 use weir_telemetry::quantiles::{Buckets, Quantiles};
 use weir_telemetry::totals::overload_totals;
@@ -28,20 +29,12 @@ use crate::site_selection::SiteFilter;
 use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
 use weir_control::tables::metadata::TableMetadata;
-use weir_control::tables::publisher::{LifecyclePhase, PublishProgress};
+use weir_control::tables::publisher::PublishProgress;
 use weir_runtime::clock::unix_millis;
 use weir_store::{Following, Reachability};
 
 /// Maximum number of health transitions returned: the latest ones of all backends together.
 const EVENTS_MAX: usize = 50;
-
-pub(super) fn phase_name(phase: LifecyclePhase) -> &'static str {
-    match phase {
-        LifecyclePhase::Draining => "draining",
-        LifecyclePhase::Serving => "serving",
-        LifecyclePhase::Starting => "starting",
-    }
-}
 
 pub(super) fn token_keys(view: &TableMetadata) -> Vec<state::TokenKeys> {
     let reports = view.token_keys().into_iter();
@@ -173,12 +166,12 @@ fn rejected_backend(rejected: &RejectedBackend) -> state::RejectedBackend {
 fn store(following: &Following, sources: &ApiContext) -> state::Store {
     let feed = following.feed.borrow();
     let (sight, why) = match &feed.sight {
-        Reachability::Away(why) => ("away", Some(why)),
-        Reachability::Current => ("current", None),
-        Reachability::Untrusted(why) => ("untrusted", Some(why)),
+        Reachability::Away(why) => (state::StoreSight::Away, Some(why)),
+        Reachability::Current => (state::StoreSight::Current, None),
+        Reachability::Untrusted(why) => (state::StoreSight::Untrusted, Some(why)),
     };
     state::Store {
-        sight: sight.into(),
+        sight,
         why: why.map(ToString::to_string),
         revision: feed.content.revision.0,
         served: sources.node.handle.snapshot().revision.0,

@@ -11,7 +11,6 @@ use weir_link::control_side::WorkerState;
 use weir_runtime::clock::unix_time;
 use weir_state as state;
 
-use super::phase_name;
 use crate::{ApiContext, VERSION};
 
 pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::Node {
@@ -27,7 +26,7 @@ pub(super) fn this(sources: &ApiContext, progress: &PublishProgress) -> state::N
         version: VERSION.to_owned(),
         pid: std::process::id(),
         uptime_ms: uptime.map_or(0, |up| u64::try_from(up.as_millis()).unwrap_or(0)),
-        phase: phase_name(progress.phase).into(),
+        phase: progress.phase,
         not_ready: sources.not_ready().map(Into::into),
         config: sources.node.config_path.display().to_string(),
         config_ignored: control.file_ignored.read() > 0,
@@ -58,9 +57,9 @@ pub(super) fn workers(
         .zip(workers)
         .map(|(id, (stats, now))| state::Worker {
             state: match now.state {
-                WorkerState::Died => "died".into(),
-                WorkerState::Running => "running".into(),
-                WorkerState::Stopped { .. } => "stopped".into(),
+                WorkerState::Died => state::WorkerStatus::Died,
+                WorkerState::Running => state::WorkerStatus::Running,
+                WorkerState::Stopped { .. } => state::WorkerStatus::Stopped,
             },
             tables_held: now.held.iter().map(ToString::to_string).collect(),
             ..stats.totals(id, now.adopted, listeners.iter().map(|entry| &entry.stats))

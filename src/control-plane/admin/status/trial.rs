@@ -2,9 +2,8 @@
 
 use std::cmp::Reverse;
 
-use weir_document::Trial;
-use weir_state as state;
-use weir_telemetry::stats::TRIAL_RESULTS;
+use weir_document::{Trial, TrialResult};
+use weir_state::{self as state, TrialState};
 use weir_trial::{ClientFigures, LiveTrial};
 
 use crate::ApiContext;
@@ -23,14 +22,17 @@ pub(crate) fn trial(sources: &ApiContext, trial: &Trial) -> state::Trial {
         None
     };
     let stopped_because = live.and_then(LiveTrial::stopped_because);
-    let state = match (end, live, stopped_because) {
-        (Some(end), ..) => TRIAL_RESULTS[end.result as usize],
-        (None, Some(_), None) => "running",
-        (None, ..) => "stopped",
+    let state = match end.map(|end| end.result) {
+        Some(TrialResult::Accepted) => TrialState::Accepted,
+        Some(TrialResult::Reverted) => TrialState::Reverted,
+        Some(TrialResult::UnsureKept) => TrialState::UnsureKept,
+        Some(TrialResult::UnsureReverted) => TrialState::UnsureReverted,
+        None if live.is_some() && stopped_because.is_none() => TrialState::Running,
+        None => TrialState::Stopped,
     };
     let until = end.map_or(trial.until(), |end| end.at);
     state::Trial {
-        state: state.into(),
+        state,
         since_ms: trial.id,
         until_ms: u64::try_from(until.as_millis()).unwrap_or(u64::MAX),
         share: terms.percent,

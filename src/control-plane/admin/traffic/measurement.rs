@@ -4,10 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_balance::backends::availability::BreakerState;
 use weir_balance::table::{Group, Listener};
 use weir_base::id::ListenerSlot;
 use weir_control::health::{HealthBrief, HealthHandle};
-use weir_health::status::BackendRole;
+use weir_health::status::{BackendRole, HealthStatus};
 use weir_planner::registry::BackendEntry;
 use weir_runtime::cpu::yield_cpu::yielding;
 use weir_state::{
@@ -192,11 +193,13 @@ impl VertexLoad {
         self.errors = self.attempt_volume().failures;
         self.in_flight = entry.load.in_flight();
         match brief.status {
-            "drain" | "maint" => self.lower(TrafficHealth::Paused, brief.status),
-            "down" if brief.role == Some(BackendRole::Replica) => {
+            Some(status @ (HealthStatus::Drain | HealthStatus::Maint)) => {
+                self.lower(TrafficHealth::Paused, status.name())
+            }
+            Some(HealthStatus::Down) if brief.role == Some(BackendRole::Replica) => {
                 self.lower(TrafficHealth::Paused, "replica")
             }
-            "down" => self.lower(TrafficHealth::Failing, "down"),
+            Some(HealthStatus::Down) => self.lower(TrafficHealth::Failing, "down"),
             _ => self.judge_serving(entry, &brief),
         }
         self.brief = Some(Box::new(brief));
@@ -232,9 +235,9 @@ impl VertexLoad {
             self.lower(TrafficHealth::Failing, "panic mode");
         } else if self.up == 0 {
             self.lower(TrafficHealth::Failing, "none up");
-        } else if state.breaker == "open" {
+        } else if state.breaker.parse() == Ok(BreakerState::Open) {
             self.lower(TrafficHealth::Failing, "breaker open");
-        } else if state.breaker == "half_open" {
+        } else if state.breaker.parse() == Ok(BreakerState::HalfOpen) {
             self.lower(TrafficHealth::Degraded, "breaker half-open");
         } else if state.overload.is_some() {
             self.lower(TrafficHealth::Degraded, "overloaded");

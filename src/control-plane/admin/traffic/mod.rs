@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::unix_millis;
 use weir_telemetry::traffic::{SHORT_WINDOW, per_second};
 
 use self::graph::TrafficGraph;
@@ -109,8 +109,4 @@ pub(crate) async fn free_unused(sources: Arc<ApiContext>) {
             watch.take_if(|watch| watch.measured_at.elapsed() > UNUSED_FOR);
         }
     }
-}
-
-pub(crate) fn unix_millis() -> u64 {
-    u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)
 }

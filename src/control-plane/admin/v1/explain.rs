@@ -33,7 +33,6 @@ use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::budget::Budget;
 use crate::problem::{invalid, problem, rejected};
-use crate::status::state_name;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -238,7 +237,7 @@ fn shown(
     let route = explanation.route.map(|at| &listener.route(at).name);
     let access = &explanation.access;
     let old = explanation.previous.as_ref();
-    let changes = explanation.changes.iter();
+    let response = explanation.response.clone();
     state::Explanation {
         epoch: epoch.revision(),
         listener: listener.config.name.to_string(),
@@ -260,33 +259,13 @@ fn shown(
             .iter()
             .map(|ruling| shard(table, ruling))
             .collect(),
-        outcome: match explanation.outcome {
-            RouteOutcome::Ambiguous => "ambiguous".into(),
-            RouteOutcome::Denied => "denied".into(),
-            RouteOutcome::Group(_) => "group".into(),
-            RouteOutcome::Local => "local".into(),
-            RouteOutcome::Misdirected => "misdirected".into(),
-            RouteOutcome::NoRoute => "no_route".into(),
-            RouteOutcome::Rejected(_) => "rejected".into(),
-        },
+        outcome: <&str>::from(explanation.outcome).into(),
         previous: old.map(|old| state::PreviousGroup {
             group: table.group(old.group).name.to_string(),
             shard: table.shard(old.rule).name.to_string(),
         }),
-        response: explanation
-            .response
-            .as_ref()
-            .map(|(status, location)| state::LocalResponse {
-                status: *status,
-                location: location.clone(),
-            }),
-        changes: changes
-            .map(|changes| state::RuleLines {
-                by: changes.by.to_string(),
-                request: changes.request.clone(),
-                response: changes.response.clone(),
-            })
-            .collect(),
+        response: response.map(|(status, location)| state::LocalResponse { status, location }),
+        changes: explanation.changes.clone(),
         handling: explanation.handling.clone(),
         choice: match (explanation.outcome, &explanation.choice) {
             (RouteOutcome::Group(index), Some(choice)) => Some(chosen(table.group(index), choice)),
@@ -296,51 +275,31 @@ fn shown(
 }
 
 fn shard(table: &Table, ruling: &ShardExplanation) -> state::ShardStep {
-    let (found, key) = match &ruling.key {
-        KeyLookup::Compressed => ("compressed", None),
-        KeyLookup::Key(key) => ("key", Some(String::from_utf8_lossy(key).into_owned())),
-        KeyLookup::Malformed => ("malformed", None),
-        KeyLookup::Missing => ("missing", None),
-        KeyLookup::Oversized => ("oversized", None),
+    let key = match &ruling.key {
+        KeyLookup::Key(key) => Some(key),
+        _ => None,
     };
     let rules = table.shards.iter().filter(|rule| rule.name == ruling.rule);
     let mut holds = rules.flat_map(|rule| rule.holds());
-    let step = state::ShardStep {
-        held: holds.any(|(held, _)| matches!(&ruling.key, KeyLookup::Key(key) if key == held)),
+    let mut step = state::ShardStep {
+        held: holds.any(|(held, _)| key.is_some_and(|key| key == held)),
         rule: ruling.rule.to_string(),
-        found: found.into(),
-        key,
+        found: <&str>::from(&ruling.key).into(),
+        key: key.map(|key| String::from_utf8_lossy(key).into_owned()),
         hash: ruling.hash.map(hex),
         ..state::ShardStep::default()
     };
     match ruling.decision {
-        ShardDecision::Reject(reject) => state::ShardStep {
-            rejected: Some(reject_name(reject).into()),
-            ..step
-        },
-        ShardDecision::To(ShardTarget::Group(to)) => state::ShardStep {
-            group: Some(table.group(to).name.to_string()),
-            ..step
-        },
-        ShardDecision::To(ShardTarget::Rule(to)) => state::ShardStep {
-            next: Some(table.shard(to).name.to_string()),
-            ..step
-        },
-        ShardDecision::Unread => state::ShardStep {
-            rejected: Some(reject_name(Reject::Missing).into()),
-            ..step
-        },
+        ShardDecision::Reject(reject) => step.rejected = Some(<&str>::from(reject).into()),
+        ShardDecision::Unread => step.rejected = Some(<&str>::from(Reject::Missing).into()),
+        ShardDecision::To(ShardTarget::Group(to)) => {
+            step.group = Some(table.group(to).name.to_string())
+        }
+        ShardDecision::To(ShardTarget::Rule(to)) => {
+            step.next = Some(table.shard(to).name.to_string())
+        }
     }
-}
-
-fn reject_name(reject: Reject) -> &'static str {
-    match reject {
-        Reject::Compressed => "compressed",
-        Reject::Malformed => "malformed",
-        Reject::Missing => "missing",
-        Reject::Oversized => "oversized",
-        Reject::Unplaced => "unplaced",
-    }
+    step
 }
 
 fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
@@ -351,7 +310,7 @@ fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
         .map(|(backend, standing)| state::Candidate {
             id: backend.id.to_string(),
             address: backend.address.to_string(),
-            state: state_name(backend.standing.word().state()).into(),
+            state: backend.standing.word().state().name().into(),
             weight: backend.weight,
             in_flight: standing.in_flight,
             estimate: standing.estimate.map(|estimate| state::Estimate {
@@ -366,7 +325,7 @@ fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
             }),
             requests_max: backend.requests_max,
             connections_max: backend.connections_max,
-            can_be_chosen: standing.can.name().into(),
+            can_be_chosen: <&str>::from(standing.can).into(),
         });
     let preferred = choice
         .preferred

@@ -12,7 +12,7 @@ use serde_json::Value;
 use weir_base::epoch::Epoch;
 use weir_control::changes::request::{ChangeError, Snapshot};
 use weir_document::footprint::object_bytes;
-use weir_document::{Document, Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Whole};
+use weir_document::{Document, Family, ObjectPath, Operation, PREVIOUS_NAMES_KEY, Section, Whole};
 use weir_health::status::OperatorState;
 use weir_runtime::cpu::yield_cpu::YieldingWriter;
 
@@ -95,11 +95,21 @@ pub(super) async fn merge(
     asked: ChangeParams,
     JsonObject(value): JsonObject,
 ) -> Response {
+    patch(&sources, &asked, path, value).await
+}
+
+/// Sets some keys of an object; null removes a key.
+pub(super) async fn patch(
+    sources: &Arc<ApiContext>,
+    params: &ChangeParams,
+    path: ObjectPath,
+    value: Section,
+) -> Response {
     let op = Operation::Patch {
         path: path.clone(),
         value,
     };
-    changed(&sources, &asked, path, op).await
+    changed(sources, params, path, op).await
 }
 
 pub(super) async fn remove(

@@ -19,15 +19,10 @@ use weir_document::{
     check_moves, hide_past_values, require_effect, require_open_routes, validate, validate_change,
     validate_trial,
 };
-use weir_planner::compare::{
-    self, Comparison, GroupChange, KEYS_DEFAULT, KeySample, RouteChange, RouteTarget, RuleChange,
-    SamplingMethod,
-};
+use weir_planner::compare::{Comparison, KEYS_DEFAULT, KeySample, RuleChange, SamplingMethod};
 use weir_planner::dry_run;
 use weir_runtime::clock::unix_time;
-use weir_state::{
-    GroupPlan, MovedKeys, ObjectChange, Plan, RoutePlan, ShardPlan, Share, Sides, Target, Unserved,
-};
+use weir_state::{GroupPlan, ObjectChange, Plan, ShardPlan, Share, Sides};
 
 use super::extract::{ChangeParams, JsonObject, removed_by};
 use super::{forecast, pages, transaction, trial};
@@ -393,13 +388,13 @@ fn described(before: &Document, document: &Document, trial: &dry_run::DryRun) ->
     } = &trial.comparison;
     Plan {
         changes: changes(before, document),
-        routes: routes.iter().map(route).collect(),
+        routes: routes.clone(),
         shards: shards
             .iter()
             .map(|change| shard(change, document))
             .collect(),
         groups: groups.iter().map(group).collect(),
-        unserved: unserved.iter().map(unserved_group).collect(),
+        unserved: unserved.clone(),
         opens: trial.opens.clone(),
         closes: trial.closes.clone(),
         unknown_names: trial.unknown_names.clone(),
@@ -415,38 +410,15 @@ fn changes<'d>(before: &'d Document, after: &'d Document) -> Vec<ObjectChange> {
         .collect()
 }
 
-fn route(change: &RouteChange) -> RoutePlan {
-    RoutePlan {
-        owner: change.owner.to_string(),
-        route: change.route.as_ref().map(ToString::to_string),
-        before: change.before.as_ref().map(target),
-        after: change.after.as_ref().map(target),
-    }
-}
-
-fn target(target: &RouteTarget) -> Target {
-    match target {
-        RouteTarget::Group { name, required } => Target::Group {
-            group: name.to_string(),
-            require: strings(required),
-        },
-        RouteTarget::Local => Target::Local { local: true },
-        RouteTarget::Shard(name) => Target::Shard {
-            shard: name.to_string(),
-        },
-    }
-}
-
-fn strings(names: &[Arc<str>]) -> Vec<String> {
-    names.iter().map(ToString::to_string).collect()
-}
-
 fn shard(change: &RuleChange, after: &Document) -> ShardPlan {
     let path = ObjectPath::Shard(Arc::clone(&change.name));
     let handover = after.value(&path).and_then(|rule| rule.get(HANDOVER_KEY));
     ShardPlan {
         name: change.name.to_string(),
-        function: sides(change.function_before, change.function_after),
+        function: Sides {
+            before: change.function_before.map(Into::into),
+            after: change.function_after.map(Into::into),
+        },
         method: change.method.name().into(),
         keys: match change.method {
             SamplingMethod::Sampled(keys) => Some(keys),
@@ -455,52 +427,26 @@ fn shard(change: &RuleChange, after: &Document) -> ShardPlan {
         key_changes: change.has_other_key,
         moved: change.moved.map(rounded),
         groups: change.groups.iter().map(share).collect(),
-        moves: change.moves.iter().map(moved_keys).collect(),
+        moves: change.moves.clone(),
         handover: handover
             .filter(|handover| handover.is_object())
             .map(handover_window),
     }
 }
 
-fn group(change: &GroupChange) -> GroupPlan {
+fn group(change: &GroupPlan) -> GroupPlan {
     GroupPlan {
-        name: change.name.to_string(),
-        require: strings(&change.required),
-        policy: sides(change.policy_before, change.policy_after),
         moved: change.moved.map(rounded),
         backends: change.backends.iter().map(share).collect(),
+        ..change.clone()
     }
 }
 
-fn sides(before: Option<&'static str>, after: Option<&'static str>) -> Sides {
-    Sides {
-        before: before.map(Into::into),
-        after: after.map(Into::into),
-    }
-}
-
-pub(super) fn moved_keys(moved: &compare::MovedKeys) -> MovedKeys {
-    MovedKeys {
-        keys: moved.keys.clone(),
-        before: moved.before.as_ref().map(ToString::to_string),
-        after: moved.after.as_ref().map(ToString::to_string),
-    }
-}
-
-pub(super) fn share(share: &compare::Share) -> Share {
+pub(super) fn share(share: &Share) -> Share {
     Share {
         name: share.name.clone(),
         before: rounded(share.before),
         after: rounded(share.after),
-    }
-}
-
-fn unserved_group(unserved: &compare::Unserved) -> Unserved {
-    Unserved {
-        group: unserved.group.to_string(),
-        require: strings(&unserved.required),
-        reached_by: unserved.reached_by.clone(),
-        new: unserved.is_new,
     }
 }
 

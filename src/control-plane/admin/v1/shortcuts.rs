@@ -20,7 +20,7 @@ use weir_health::status::{HealthSource, OperatorState};
 use weir_runtime::clock::unix_time;
 
 use super::extract::{ChangeParams, JsonObject, ObjectPathParam, OptionalJsonObject};
-use super::objects::{changed, tagged};
+use super::objects::{patch, tagged};
 use super::trial::{NoTrial, node_name};
 use crate::ApiContext;
 use crate::access::ApiUser;
@@ -143,20 +143,6 @@ async fn state(
 ) -> Response {
     let value = Section::from_iter([("state".to_owned(), value)]);
     patch(sources, params, path, value).await
-}
-
-/// Sets some keys of an object; null removes a key.
-async fn patch(
-    sources: &Arc<ApiContext>,
-    params: &ChangeParams,
-    path: ObjectPath,
-    value: Section,
-) -> Response {
-    let op = Operation::Patch {
-        path: path.clone(),
-        value,
-    };
-    changed(sources, params, path, op).await
 }
 
 #[derive(JsonSchema, Serialize)]

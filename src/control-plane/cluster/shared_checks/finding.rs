@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::agent_topics::AgentTopics;
+use super::reason::{CheckFailure, HealthReason};
 use crate::facts::{Fact, Topic};
 use crate::wire::{MalformedValue, WireReader, put_text};
 
@@ -29,7 +30,7 @@ pub enum Subject {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Finding {
     /// It does not serve, for this reason.
-    Down(Arc<str>),
+    Down(HealthReason),
     /// The replies of its agent.
     Said(Arc<AgentTopics>),
     #[default]
@@ -37,15 +38,11 @@ pub enum Finding {
     Up,
 }
 
-/// The reason of a check that got no result in time. Nodes exchange it, so it must not change.
-pub const TIMED_OUT: &str = "timed out";
-
 impl Finding {
-    /// Reports whether the backend is down only because checks have timed out. The reason of a
-    /// verdict continues with the number of observers.
+    /// Reports whether the backend is down only because checks have timed out.
     #[must_use]
     pub fn is_timeout(&self) -> bool {
-        matches!(self, Finding::Down(reason) if reason.starts_with(TIMED_OUT))
+        matches!(self, Finding::Down(reason) if reason.kind == CheckFailure::TimedOut)
     }
 
     /// True if the backend does not serve.
@@ -89,7 +86,7 @@ impl Fact for Finding {
             Finding::Up => to.push(2),
             Finding::Down(reason) => {
                 to.push(3);
-                put_text(cut(reason), to);
+                put_text(cut(&reason.text), to);
             }
             Finding::Said(topics) => {
                 to.push(4);
@@ -107,7 +104,7 @@ impl Fact for Finding {
         Ok(match kind {
             1 => Finding::Unknown,
             2 => Finding::Up,
-            3 => Finding::Down(from.text(REASON_BYTES_MAX)?.into()),
+            3 => Finding::Down(HealthReason::decode(from.text(REASON_BYTES_MAX)?)),
             4 => Finding::Said(Arc::new(AgentTopics::read(from, count_max)?)),
             _ => return Err(MalformedValue),
         })
@@ -143,7 +140,7 @@ mod tests {
             Just(None),
             Just(Some(Finding::Unknown)),
             Just(Some(Finding::Up)),
-            "\\PC{0,16}".prop_map(|reason| Some(Finding::Down(reason.into()))),
+            "\\PC{0,16}".prop_map(|reason| Some(Finding::Down(HealthReason::decode(&reason)))),
             word().prop_map(|word| Some(Finding::Said(Arc::new(word)))),
         ]
     }

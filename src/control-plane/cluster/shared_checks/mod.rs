@@ -40,6 +40,7 @@ mod choice;
 mod finding;
 mod majority;
 mod quorum;
+mod reason;
 #[cfg(test)]
 mod tests;
 
@@ -56,9 +57,10 @@ pub use agent_topics::{AgentTopics, TOPICS};
 use backend::CheckedBackend;
 use choice::{Bidders, bid, bidder, ranked};
 use finding::newest;
-pub use finding::{Finding, Subject, TIMED_OUT};
+pub use finding::{Finding, Subject};
 pub use majority::Majority;
 pub use quorum::{judge, quorum};
+pub use reason::{CheckFailure, HealthReason};
 
 /// A node that was silent for this long is replaced as an observer. It has missed three reports by
 /// then.

@@ -9,7 +9,7 @@
 //! that has just started uses healthy backends and avoids dead ones before all observers have
 //! reported.
 
-use super::{Finding, TIMED_OUT};
+use super::{CheckFailure, Finding, HealthReason};
 
 /// Returns how many of a backend's `observers` must report it down to take it out.
 #[must_use]
@@ -53,15 +53,23 @@ fn why(findings: &[&Finding], downs: usize) -> Finding {
     let reason = findings
         .iter()
         .filter_map(|finding| match finding {
-            Finding::Down(reason) => Some(&**reason),
+            Finding::Down(reason) => Some(reason),
             Finding::Said(_) | Finding::Unknown | Finding::Up => None,
         })
-        .min_by_key(|reason| *reason == TIMED_OUT)
+        .min_by_key(|reason| reason.kind == CheckFailure::TimedOut)
+        .cloned()
         .unwrap_or_default();
-    Finding::Down(match findings.len() {
-        1 => reason.into(),
-        all => format!("{reason} ({downs} of {all} observers)").into(),
-    })
+    let all = findings.len();
+    if all == 1 {
+        return Finding::Down(reason);
+    }
+    // Requests may probe a backend that only refuses, but not against the verdict of several nodes.
+    let kind = match reason.kind {
+        CheckFailure::Refused => CheckFailure::Unreachable,
+        kind => kind,
+    };
+    let text = format!("{reason} ({downs} of {all} observers)");
+    Finding::Down(HealthReason::new(kind, text))
 }
 
 #[cfg(test)]

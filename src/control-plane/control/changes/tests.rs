@@ -285,7 +285,7 @@ async fn signal_to_drain_does_not_wait_for_the_store() {
     let (mut node, disk, waiting) = stalled_change(more_retries()).await;
     let control = &mut node.control;
     control.signals.try_send(ControlSignal::Drain).unwrap();
-    let draining = crate::tables::publisher::LifecyclePhase::Draining;
+    let draining = weir_state::LifecyclePhase::Draining;
     run_until(control, |it| it.handle.progress.borrow().phase == draining).await;
     drop(disk);
     // The change is stored, so the remaining connections get it too.
@@ -391,4 +391,49 @@ async fn changes_beyond_the_queue_are_rejected_at_once() {
         }
     }
     assert_eq!((busy, done), (3, CHANGES_MAX));
+}
+
+/// The same calls without conditions, for tests. The API always passes conditions.
+impl Handle {
+    pub(crate) async fn add_server(
+        &self,
+        group: Option<&str>,
+        server_id: &str,
+        address: &str,
+        weight: u16,
+    ) -> Result<AppliedChange, ChangeError> {
+        let path = self.server_path(group, server_id).await?;
+        self.add_server_at(&path, address, weight, ChangeConditions::default())
+            .await
+    }
+
+    pub(crate) async fn remove_server(
+        &self,
+        group: Option<&str>,
+        server_id: &str,
+    ) -> Result<AppliedChange, ChangeError> {
+        let path = self.find_server(group, server_id).await?;
+        self.remove_server_at(&path, ChangeConditions::default())
+            .await
+    }
+
+    pub(crate) async fn health_check_passed(
+        &self,
+        group: Option<&str>,
+        server_id: &str,
+    ) -> Result<AppliedChange, ChangeError> {
+        let path = self.find_server(group, server_id).await?;
+        self.judge_server_at(&path, true, ChangeConditions::default())
+            .await
+    }
+
+    pub(crate) async fn health_check_failed(
+        &self,
+        group: Option<&str>,
+        server_id: &str,
+    ) -> Result<AppliedChange, ChangeError> {
+        let path = self.find_server(group, server_id).await?;
+        self.judge_server_at(&path, false, ChangeConditions::default())
+            .await
+    }
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use weir_cluster::{self as cluster, NodeLoad, NodeState};
 use weir_runtime::clock::unix_millis;
+use weir_state::LifecyclePhase;
 use weir_store::{Following, Reachability};
 
 use crate::handle::Handle;
 use crate::tables::metadata::TableMetadata;
-use crate::tables::publisher::{LifecyclePhase, PublishProgress};
+use crate::tables::publisher::PublishProgress;
 
 /// The sources of the state that this node reports.
 pub struct OwnState {

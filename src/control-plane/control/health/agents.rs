@@ -17,7 +17,7 @@ use crate::health::fetch::open;
 /// Polls the agent at `address`.
 pub(super) async fn ask(address: &Address, send: Option<&str>, within: Duration) -> AgentReply {
     let response = timeout(within, converse(address, send)).await;
-    response.unwrap_or_else(|_| Err("timed out".into()))
+    response.unwrap_or(Err(HealthReason::TIMED_OUT))
 }
 
 async fn converse(address: &Address, send: Option<&str>) -> AgentReply {

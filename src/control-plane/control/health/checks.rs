@@ -24,14 +24,11 @@ use weir_balance::table::{BackendTls, Group};
 use weir_base::address::Address;
 use weir_base::id::BackendSlot;
 use weir_base::limits::{CHECK_BODY_BYTES_MAX, CHECK_HEAD_BYTES_MAX, REGEX_BYTES_MAX};
-use weir_cluster::shared_checks::TIMED_OUT;
 use weir_config::{
     BackendAddress, Check, CheckKind, CheckTls, GroupProtocol, HostAddress, ProxyProtocol,
     Sensitive, StatusRange,
 };
-use weir_health::status::{
-    CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, NO_LOCAL_RESOURCES,
-};
+use weir_health::status::{CheckFailure, HealthReason};
 use weir_host::http_client::{HttpConnection, HttpStream, next_frame};
 use weir_http::proxy_protocol::{ProxyVersion, write_proxy_header};
 use weir_runtime::clock::peer_timeout_at;
@@ -78,7 +75,8 @@ struct CheckCall<'c> {
 impl CheckCall<'_> {
     fn not_connected(&self, error: std::io::Error) -> HealthReason {
         if is_local(&error, self.address) {
-            NO_LOCAL_RESOURCES.into()
+            let text = "this node is out of ports, descriptors or memory";
+            HealthReason::fixed(CheckFailure::LocalShortage, text)
         } else {
             not_connected(error)
         }
@@ -156,7 +154,7 @@ impl HealthCheck {
         match peer_timeout_at(call.deadline, asking).await {
             Ok(Ok(())) => Ok(began.elapsed()),
             Ok(Err(reason)) => Err(reason),
-            Err(_) => Err(TIMED_OUT.into()),
+            Err(_) => Err(HealthReason::TIMED_OUT),
         }
     }
 
@@ -188,13 +186,13 @@ impl HealthCheck {
                 .await
                 .map_err(|error| call.not_connected(error))?;
             let status = status_check::status(stream, request).await;
-            return self.verify_status(status.ok_or(NO_HTTP1_RESPONSE)?, &call.host);
+            return self.verify_status(status.ok_or(HealthReason::NO_HTTP1)?, &call.host);
         }
         let mut stream = open(call.address)
             .await
             .map_err(|error| call.not_connected(error))?;
         let sent = stream.write_all(&self.proxy_header).await;
-        sent.map_err(|_| "connection closed")?;
+        sent.map_err(|_| HealthReason::CLOSED)?;
         let Some(tls) = tls else {
             return self.talk(stream, "http", call).await;
         };
@@ -236,8 +234,8 @@ impl HealthCheck {
         let request = request.map_err(|_| "cannot build the request")?;
         let exchanged = Box::pin(exchange(stream, protocol, request)).await;
         let (response, _connection) = exchanged.map_err(|_| match protocol {
-            GroupProtocol::Http1 => NO_HTTP1_RESPONSE,
-            GroupProtocol::Http2 => NO_HTTP2_RESPONSE,
+            GroupProtocol::Http1 => HealthReason::NO_HTTP1,
+            GroupProtocol::Http2 => HealthReason::NO_HTTP2,
         })?;
         if check.kind == CheckKind::Grpc {
             return grpc_check::verify(response).await;
@@ -317,7 +315,6 @@ async fn converse(
     dialogue: &[DialogueStep],
     deadline: Instant,
 ) -> Result<(), HealthReason> {
-    const CLOSED: HealthReason = HealthReason::Borrowed("connection closed");
     let mut seen = Vec::with_capacity(4096);
     for (number, step) in (1..).zip(dialogue) {
         let DialogueStep {
@@ -328,7 +325,7 @@ async fn converse(
         if !send.is_empty() {
             seen.clear();
             let sent = stream.write_all(send.as_bytes()).await;
-            sent.map_err(|_| CLOSED)?;
+            sent.map_err(|_| HealthReason::CLOSED)?;
         }
         let mut reads = 0;
         while let Some(expect) = expect
@@ -343,11 +340,10 @@ async fn converse(
                 Ok(Ok(1..)) => reads += 1,
                 Ok(_) | Err(_) if reads > 0 => return Err(mismatch().into()),
                 Ok(_) => {
-                    return Err(
-                        format!("connection closed in step {number} of the dialogue").into(),
-                    );
+                    let text = format!("connection closed in step {number} of the dialogue");
+                    return Err(HealthReason::new(CheckFailure::Unreachable, text));
                 }
-                Err(_) => return Err(TIMED_OUT.into()),
+                Err(_) => return Err(HealthReason::TIMED_OUT),
             }
         }
     }
@@ -439,15 +435,16 @@ fn not_secured(error: &std::io::Error) -> HealthReason {
     let cause = inner.map(|cause: &rustls::Error| TlsError::from(cause.clone()));
     match cause.and_then(|cause| cause.peer_error()) {
         Some(problem) => problem.backend_problem().into(),
-        None => format!("TLS: {error}").into(),
+        None => HealthReason::new(CheckFailure::Unreachable, format!("TLS: {error}")),
     }
 }
 
 pub(super) fn not_connected(error: std::io::Error) -> HealthReason {
-    match error.kind() {
-        std::io::ErrorKind::ConnectionRefused => CONNECTION_REFUSED.into(),
+    let text = match error.kind() {
+        std::io::ErrorKind::ConnectionRefused => return HealthReason::REFUSED,
         // Only a unix socket can be missing.
-        std::io::ErrorKind::NotFound => "connect failed: no such file".into(),
-        kind => format!("connect failed: {kind}").into(),
-    }
+        std::io::ErrorKind::NotFound => "connect failed: no such file".to_owned(),
+        kind => format!("connect failed: {kind}"),
+    };
+    HealthReason::new(CheckFailure::Unreachable, text)
 }

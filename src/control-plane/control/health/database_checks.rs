@@ -6,7 +6,7 @@
 //! is responding.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use weir_health::status::HealthReason;
+use weir_health::status::{CheckFailure, HealthReason};
 use weir_host::http_client::HttpStream;
 
 /// The user to log in as if the check has none.
@@ -21,9 +21,10 @@ const MESSAGES_MAX: usize = 100;
 /// Maximum number of characters of a server's error message in the reason of a failure.
 const ERROR_CHARS_MAX: usize = 100;
 
-const CLOSED: HealthReason = HealthReason::Borrowed("connection closed");
-const NOT_MYSQL: HealthReason = HealthReason::Borrowed("no MySQL response");
-const NOT_POSTGRESQL: HealthReason = HealthReason::Borrowed("no PostgreSQL response");
+const CLOSED: HealthReason = HealthReason::CLOSED;
+const NOT_MYSQL: HealthReason = HealthReason::fixed(CheckFailure::Other, "no MySQL response");
+const NOT_POSTGRESQL: HealthReason =
+    HealthReason::fixed(CheckFailure::Other, "no PostgreSQL response");
 
 /// `CLIENT_LONG_PASSWORD`, `CLIENT_PROTOCOL_41`, `CLIENT_SECURE_CONNECTION`, `CLIENT_PLUGIN_AUTH`.
 const MYSQL_CAPABILITIES: u32 = 0x1 | 0x200 | 0x8000 | 0x8_0000;

@@ -4,20 +4,22 @@ use std::collections::BTreeMap;
 
 use weir_balance::backends::judgement::Avoidance;
 use weir_base::id::{BackendSlot, GroupSlot};
+use weir_base::time::millis;
 use weir_health::Moment;
 use weir_health::status::{BackendRole, HealthReason, HealthSource, HealthStatus, OperatorState};
 use weir_health::tracker::backend::TrackedBackend;
 use weir_state::{BackendDetails, HealthEvent};
 
 use crate::health::HealthHandle;
-use crate::health::pages::{self, millis, transition};
+use crate::health::pages::{self, transition};
 
 /// The health of a backend, in short.
 #[derive(Clone, Debug, Default)]
 pub struct HealthBrief {
     /// The configured state.
     pub operator: OperatorState,
-    pub status: &'static str,
+    /// `None` while nothing is known of the backend.
+    pub status: Option<HealthStatus>,
     /// Source that decided the status.
     pub source: Option<&'static str>,
     pub reason: HealthReason,

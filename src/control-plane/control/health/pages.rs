@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weir_base::id::BackendSlot;
+use weir_base::time::millis;
 use weir_cluster::shared_checks::{Finding, quorum};
 use weir_health::Moment;
 use weir_health::agent::AgentWeight;
@@ -171,7 +172,7 @@ fn sources(opinions: &Opinions) -> Vec<state::Opinion> {
             match (requested, opinions.for_source(source)) {
                 (OperatorState::Maint, _) => ("maint", ""),
                 (OperatorState::Drain, Opinion::Unknown | Opinion::Up) => ("drain", ""),
-                (_, Opinion::Down(reason)) => ("down", &**reason),
+                (_, Opinion::Down(reason)) => ("down", &*reason.text),
                 (_, Opinion::Unknown) => ("unknown", ""),
                 (_, Opinion::Up) => ("up", ""),
             }
@@ -214,8 +215,4 @@ fn load(report: &LoadReport) -> LoadFigures {
         memory: report.memory,
         latency_ms: report.latency_ms,
     }
-}
-
-pub(super) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep_until;
 use weir_base::id::GroupSlot;
 use weir_health::Moment;
-use weir_health::status::NO_LOCAL_RESOURCES;
+use weir_health::status::{CheckFailure, HealthReason};
 use weir_health::tracker::TICK;
 use weir_health::tracker::check_queue::{CheckRequest, DueCheck};
 
@@ -128,11 +128,10 @@ impl CheckRunner {
                     None => Err("no longer configured".into()),
                 };
                 let now = self.tracker.now();
-                if result
-                    .as_ref()
-                    .is_err_and(|reason| reason == NO_LOCAL_RESOURCES)
+                if let Err(reason) = &result
+                    && reason.kind == CheckFailure::LocalShortage
                 {
-                    self.warn_of_shortage(now);
+                    self.warn_of_shortage(reason, now);
                 }
                 self.tracker.lock().checked(slot, address, &result, now);
             }
@@ -142,11 +141,11 @@ impl CheckRunner {
         self.reschedule();
     }
 
-    fn warn_of_shortage(&self, now: Moment) {
+    fn warn_of_shortage(&self, reason: &HealthReason, now: Moment) {
         let mut next = self.next_warning.lock();
         if now >= *next {
             *next = now + WARNING_INTERVAL;
-            tracing::warn!("health checks are delayed: {NO_LOCAL_RESOURCES}");
+            tracing::warn!("health checks are delayed: {reason}");
         }
     }
 

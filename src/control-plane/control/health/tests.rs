@@ -9,8 +9,7 @@ use weir_base::limits::CHECKS_MAX;
 use weir_document::{HEALTH_KEY, split};
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::load_report::LoadReport;
-use weir_health::status::Opinion;
-use weir_health::status::{HealthSource, HealthStatus};
+use weir_health::status::{HealthReason, HealthSource, HealthStatus, Opinion};
 use weir_health::tracker::TICK;
 use weir_health::tracker::backend::DeclaredState;
 use weir_health::tracker::backend::TrackedBackend;
@@ -56,7 +55,7 @@ struct World {
     agents: Option<&'static str>,
     questions: usize,
     /// The reason of the checks that fail.
-    failure: &'static str,
+    failure: HealthReason,
     /// The status with which every backend responds to a request while checks are in flight.
     traffic: Option<u16>,
 }
@@ -71,7 +70,7 @@ impl World {
             now: Moment::ZERO,
             agents: None,
             questions: 0,
-            failure: "connection refused",
+            failure: HealthReason::REFUSED,
             traffic: None,
         };
         world.publish(group);
@@ -159,7 +158,7 @@ impl World {
                 let result = if ends(&due.asked) {
                     Ok(Duration::from_millis(1))
                 } else {
-                    Err(self.failure.into())
+                    Err(self.failure.clone())
                 };
                 self.tracker
                     .checked(due.slot, due.address, &result, self.now);

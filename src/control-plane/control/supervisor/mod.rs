@@ -21,6 +21,7 @@ use weir_link::DrainLimits;
 use weir_link::control_side::WorkerIds;
 use weir_runtime::clock::sleep_until_some;
 use weir_runtime::kick_waiter::KickWaiter;
+use weir_state::LifecyclePhase;
 
 use crate::certificates::host_certificates;
 use crate::changes::store_sync::ReachabilityLog;
@@ -32,7 +33,7 @@ use crate::process::notify::Notifier;
 use crate::process::signals::{ControlSignal, SignalSource};
 use crate::startup::setup::{ExitOutcome, ReadyNode};
 use crate::tables::NodeTables;
-use crate::tables::publisher::{LifecyclePhase, PublishProgress};
+use crate::tables::publisher::PublishProgress;
 
 pub(crate) mod predecessor;
 pub(crate) mod services;

@@ -22,6 +22,7 @@ use weir_link::control_side::WorkerIds;
 use weir_planner::discovered::Resolved;
 use weir_runtime::clock::unix_micros;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
+use weir_state::LifecyclePhase;
 use weir_store::Revision;
 use weir_telemetry::stats::ControlStats;
 
@@ -31,7 +32,7 @@ use crate::cluster::LimitSharing;
 use crate::health::HealthHandle;
 use crate::monitor::Monitor;
 use crate::tables::planning::{PlanError, PreparedTable, TablePlanner};
-use crate::tables::publisher::{LifecyclePhase, PublishProgress, Publisher};
+use crate::tables::publisher::{PublishProgress, Publisher};
 
 /// Time after which an epoch that some worker has not adopted is logged as a warning.
 pub(crate) const ADOPTION_EXPECTED: Duration = Duration::from_secs(2);

@@ -16,17 +16,7 @@ use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_link::control_side::{ControlEnd, ControlSide, PublishError, WorkerProgress, WorkerState};
 use weir_link::{DrainLimits, ListenSocket};
-
-/// The phase of a node between its start and its end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LifecyclePhase {
-    /// The node accepts no new connections.
-    Draining,
-    /// Every worker has adopted a table.
-    Serving,
-    /// Not every worker has adopted its first table.
-    Starting,
-}
+use weir_state::LifecyclePhase;
 
 /// The progress of the workers in adopting tables.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //! also carries an undo to the node that it concerns.
 
 use serde::{Deserialize, Serialize};
-use weir_state::{ObjectChange, ValueChange};
+use weir_state::{ObjectChange, ObjectChangeKind, ValueChange};
 
 use crate::Family;
 
@@ -26,7 +26,7 @@ impl NodeStateChange {
             path: Family::Backends(self.group.as_str().into())
                 .member(&self.backend)
                 .to_string(),
-            change: "changed".into(),
+            change: ObjectChangeKind::Changed,
             keys: vec!["node_state".to_owned()],
             values: vec![ValueChange {
                 key,

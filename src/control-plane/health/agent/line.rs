@@ -175,7 +175,7 @@ mod tests {
         let Opinion::Down(reason) = read(&long).opinion else {
             panic!("no reason for down");
         };
-        assert_eq!(reason.len(), REASON_BYTES_MAX);
+        assert_eq!(reason.text.len(), REASON_BYTES_MAX);
     }
 
     #[test]

@@ -278,7 +278,7 @@ mod tests {
             (&state, Some(INTERVAL))
         );
         assert_eq!(
-            agent.trouble().map(|why| &**why),
+            agent.trouble().map(|why| &*why.text),
             Some("connection refused")
         );
         agent.record(AgentPoll::Responded, INTERVAL, 3 * INTERVAL);

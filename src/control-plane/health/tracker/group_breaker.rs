@@ -14,11 +14,11 @@ use crate::ejection::{EjectionTimes, Growth};
 use weir_balance::backends::availability::{BreakerState, ConsecutiveLimits, Results, Return};
 use weir_balance::backends::judgement::outlier::Outlier;
 use weir_balance::table::Group;
+use weir_base::time::millis;
 use weir_config::BreakerConfig;
 use weir_telemetry::stats::HealthStats;
 
 use crate::tracker::outlier_inputs::has_responsive_backend;
-use crate::tracker::unix_millis;
 
 /// Interval at which a half-open breaker lets the next requests through.
 const TRY_EVERY: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stat
         CircuitEvent::Nothing => return,
         CircuitEvent::Close => (BreakerState::Closed, 0, 0),
         CircuitEvent::Try(count) => (BreakerState::HalfOpen, count, 0),
-        CircuitEvent::Open(until) => (BreakerState::Open, 0, unix_millis(origin + until)),
+        CircuitEvent::Open(until) => (BreakerState::Open, 0, millis(origin + until)),
     };
     let name = &*group.name;
     let before = group.standing.breaker();

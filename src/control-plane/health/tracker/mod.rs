@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::load_report::LoadReport;
-use crate::status::{HealthReason, HealthSource, NO_LOCAL_RESOURCES, OperatorState, Opinion};
+use crate::status::{CheckFailure, HealthReason, HealthSource, OperatorState, Opinion};
 use weir_balance::backends::attempt::HealthReport;
 use weir_balance::backends::availability::LeavingMark;
 use weir_balance::failure::FailurePlace;
@@ -285,10 +285,7 @@ impl HealthTracker {
         result: &Result<Duration, HealthReason>,
         now: Moment,
     ) {
-        if result
-            .as_ref()
-            .is_err_and(|reason| reason != NO_LOCAL_RESOURCES)
-        {
+        if matches!(result, Err(reason) if reason.kind != CheckFailure::LocalShortage) {
             self.table.failing.insert(slot);
         }
         let first_of = self.table.update(slot, now, |backend, context| {
@@ -613,13 +610,4 @@ fn backend_slots<'g>(
     groups
         .flat_map(|group| &group.backends)
         .map(|backend| backend.slot)
-}
-
-/// Converts a time since 1970 to the units that the workers use.
-fn unix_millis(at: Duration) -> u64 {
-    u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn unix_micros(at: Duration) -> u64 {
-    u64::try_from(at.as_micros()).unwrap_or(u64::MAX)
 }

@@ -98,7 +98,7 @@ impl NodeReadiness {
         self.has_substitute = was_impaired && impaired < others;
         let why = self.impaired.as_ref().map(|(why, _)| &**why);
         if why.is_some() != was_impaired {
-            let finding = why.map(|why| Finding::Down(why.into()));
+            let finding = why.map(|why| Finding::Down(why.to_owned().into()));
             exchange.found(readiness_key(), finding.unwrap_or_default());
         }
         match (was_ready, self.not_ready()) {

@@ -151,8 +151,7 @@ impl CheckSubscriptions {
             // After a rename, a backend stays down until checks under its new key have a result.
             let failure = backend.and_then(|backend| backend.check_opinion().down_reason());
             if let (Subject::Backend(_) | Subject::Writer(_), Some(reason)) = (subject, failure) {
-                self.exchange
-                    .restore(key, Finding::Down((&**reason).into()));
+                self.exchange.restore(key, Finding::Down(reason.clone()));
             }
             if let Some(shared) = self.exchange.state(key) {
                 self.apply(table, key, &shared, now);

@@ -13,17 +13,18 @@ use weir_balance::backends::availability::{LeavingMark, Return};
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
+use weir_base::time::millis;
 use weir_telemetry::stats::ControlStats;
 
 use crate::status::OperatorState;
 use crate::tracker::avoidance::AvoidedBackends;
 use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::tracker::check_queue::{CheckQueue, NextChecks};
+use crate::tracker::first_checks;
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::heartbeats::HeartbeatReception;
 use crate::tracker::http_uses::HttpUses;
 use crate::tracker::outlier_inputs::EjectionReason;
-use crate::tracker::{first_checks, unix_millis};
 
 /// The backends and groups that a tick must look at, which few of thousands are.
 #[derive(Default)]
@@ -355,7 +356,7 @@ impl TrackedTable {
                 counts = counts.and(backend.health_counts());
                 first = backend.returns_at().into_iter().chain(first).min();
             }
-            let returns = first.map_or(0, |at| unix_millis(self.origin + at));
+            let returns = first.map_or(0, |at| millis(self.origin + at));
             compiled.standing.set_returns(Return::Backend, returns);
             group.judge_panic(counts, self.agenda.ticked);
             self.agenda

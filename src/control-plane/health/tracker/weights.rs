@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use crate::Moment;
 use crate::dynamic_weight::{self, DynamicWeight};
 use weir_base::id::GroupSlot;
+use weir_base::time::micros;
 
 use crate::tracker::backend::TableBackend;
 use crate::tracker::outlier_inputs::BackendTotals;
 use crate::tracker::table::TrackedTable;
-use crate::tracker::unix_micros;
 
 /// The dynamic part of a backend's weight.
 pub struct WeightAdjuster {
@@ -41,7 +41,7 @@ impl WeightAdjuster {
 
 /// Changes the dynamic weights of each group whose interval has passed.
 pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
-    let micros = unix_micros(table.origin + now);
+    let micros = micros(table.origin + now);
     for (group, interval) in table.select_groups(|group| {
         let interval = group.weight_interval()?;
         if group.next_weighing > now {
@@ -115,7 +115,7 @@ pub(crate) fn observe_reported_latencies(table: &mut TrackedTable, now: Moment) 
         };
         if group.is_some_and(|group| group.compiled.adaptive().is_some()) {
             let pace = latency * f64::from(count) / sum;
-            let micros = unix_micros(table.origin + now);
+            let micros = micros(table.origin + now);
             entry.load.reputation().observe_pace(pace as f32, micros);
         }
     }

@@ -22,7 +22,7 @@ use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, GroupSlot};
 use weir_base::slab::Key;
-use weir_base::time::closing_window::micros;
+use weir_base::time::micros;
 use weir_telemetry::stats::WorkerStats;
 
 use super::placement::Placement;

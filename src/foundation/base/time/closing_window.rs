@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::micros;
+
 /// A period in microseconds, measured on its creator's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClosingWindow {
@@ -51,12 +53,6 @@ impl ClosingWindow {
         let phase = self.closing_time(hash) - self.start;
         self.start + (phase + length - self.start % length) % length
     }
-}
-
-/// Converts a duration to microseconds, saturating.
-#[must_use]
-pub fn micros(duration: Duration) -> u64 {
-    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

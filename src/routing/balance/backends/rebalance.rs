@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use weir_base::fault::Fault;
 use weir_base::id::BackendSlot;
-use weir_base::time::closing_window::{ClosingWindow, micros};
+use weir_base::time::closing_window::ClosingWindow;
+use weir_base::time::micros;
 use weir_hashing::hash_key;
 
 use super::availability::RAMP_FULL;

@@ -8,54 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weir_balance::route::matcher::Destination;
-use weir_balance::table::{Group, Table};
+use weir_balance::table::Table;
+use weir_state::{RoutePlan, Target};
 
-/// A route that is added, removed, or gets another destination.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteChange {
-    /// The site, or the tcp listener: `site shop`, `listener db`.
-    pub owner: Arc<str>,
-    /// The name of the route; `None` for requests that no other route matches.
-    pub route: Option<Arc<str>>,
-    /// The destination before; `None` if the route is new.
-    pub before: Option<RouteTarget>,
-    /// The destination after; `None` if the route is removed.
-    pub after: Option<RouteTarget>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RouteTarget {
-    /// A group, or its subset with these labels.
-    Group {
-        name: Arc<str>,
-        /// The labels that the group's backends must have.
-        required: Arc<[Arc<str>]>,
-    },
-    /// No group: weir itself sends the response.
-    Local,
-    /// The shard rule with this name.
-    Shard(Arc<str>),
-}
-
-impl RouteTarget {
-    fn from_destination(table: &Table, destination: Destination) -> RouteTarget {
-        match destination {
-            Destination::Group(index) => {
-                let Group { name, required, .. } = table.group(index);
-                RouteTarget::Group {
-                    name: Arc::clone(name),
-                    required: Arc::clone(required),
-                }
-            }
-            Destination::Local => RouteTarget::Local,
-            Destination::Shard(index) => RouteTarget::Shard(Arc::clone(&table.shard(index).name)),
-        }
-    }
-}
+use super::required_labels;
 
 type RoutePlace = (Arc<str>, Option<Arc<str>>);
 
-pub(super) fn compare(before: &Table, after: &Table) -> Vec<RouteChange> {
+pub(super) fn compare(before: &Table, after: &Table) -> Vec<RoutePlan> {
     let old = targets(before);
     let new = targets(after);
     let places: BTreeSet<&RoutePlace> = old.keys().chain(new.keys()).collect();
@@ -63,24 +23,21 @@ pub(super) fn compare(before: &Table, after: &Table) -> Vec<RouteChange> {
         .into_iter()
         .filter(|place| old.get(place) != new.get(place));
     changed
-        .map(|place| RouteChange {
-            owner: Arc::clone(&place.0),
-            route: place.1.clone(),
+        .map(|place| RoutePlan {
+            owner: place.0.to_string(),
+            route: place.1.as_deref().map(str::to_owned),
             before: old.get(place).cloned(),
             after: new.get(place).cloned(),
         })
         .collect()
 }
 
-fn targets(table: &Table) -> BTreeMap<RoutePlace, RouteTarget> {
+fn targets(table: &Table) -> BTreeMap<RoutePlace, Target> {
     let mut targets = BTreeMap::new();
     for listener in table.listeners.iter().flatten() {
         if let Some(destination) = listener.relay_to {
             let owner = format!("listener {}", listener.config.name).into();
-            targets.insert(
-                (owner, None),
-                RouteTarget::from_destination(table, destination),
-            );
+            targets.insert((owner, None), target(table, destination));
         }
         for site in listener.sites.iter() {
             let owner: Arc<str> = format!("site {}", site.name()).into();
@@ -90,9 +47,22 @@ fn targets(table: &Table) -> BTreeMap<RoutePlace, RouteTarget> {
                 };
                 let name = (!route.name.is_empty()).then(|| Arc::clone(&route.name));
                 let place = (Arc::clone(&owner), name);
-                targets.insert(place, RouteTarget::from_destination(table, destination));
+                targets.insert(place, target(table, destination));
             }
         }
     }
     targets
+}
+
+fn target(table: &Table, destination: Destination) -> Target {
+    match destination {
+        Destination::Group(index) => Target::Group {
+            group: table.group(index).name.to_string(),
+            require: required_labels(table.group(index)),
+        },
+        Destination::Local => Target::Local { local: true },
+        Destination::Shard(index) => Target::Shard {
+            shard: table.shard(index).name.to_string(),
+        },
+    }
 }

@@ -11,8 +11,9 @@ use weir_balance::route::shard::{ShardDecision, ShardRule, ShardTarget};
 use weir_balance::table::Table;
 use weir_base::id::GroupIndex;
 use weir_config::HIDDEN;
+use weir_state::{MovedKeys, Share};
 
-use super::{KeySample, Share, parts, share};
+use super::{KeySample, parts, share};
 
 /// Maximum number of moves that are listed; the rest only counts in the share.
 const MOVES_MAX: usize = 100;
@@ -56,15 +57,6 @@ impl SamplingMethod {
     pub fn name(self) -> &'static str {
         self.into()
     }
-}
-
-/// Keys that move to another group or rule; `None` stands for rejected keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MovedKeys {
-    /// A description of the keys.
-    pub keys: String,
-    pub before: Option<Arc<str>>,
-    pub after: Option<Arc<str>>,
 }
 
 /// A key that represents others.
@@ -146,8 +138,8 @@ fn change(name: &Arc<str>, old: Side<'_>, new: Side<'_>, keys: KeySample<'_>) ->
                 let is_secret = is_secret(old, &probe.key) || is_secret(new, &probe.key);
                 moves.push(MovedKeys {
                     keys: if is_secret { HIDDEN.to_owned() } else { keys },
-                    before,
-                    after,
+                    before: before.as_deref().map(str::to_owned),
+                    after: after.as_deref().map(str::to_owned),
                 });
             }
         }

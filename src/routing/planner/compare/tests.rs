@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 use weir_base::epoch::Epoch;
+use weir_state::{MovedKeys, Target};
 
 use super::*;
 use crate::compile::{Resolved, plan};
@@ -292,7 +293,7 @@ fn routed_group_without_ready_backends_is_reported() {
         let unserved = compared.unserved.into_iter();
         let unserved = unserved.map(|group| {
             assert_eq!(group.reached_by, ["shard rule s"]);
-            (group.group.to_string(), group.is_new)
+            (group.group, group.new)
         });
         unserved.collect()
     };
@@ -345,13 +346,13 @@ fn routes_that_lead_elsewhere_are_listed_and_others_are_not() {
         "shard = \"s\"",
     );
     let group = |name: &str, required: &[&str]| {
-        let required = required.iter().map(|label| Arc::from(*label));
-        Some(RouteTarget::Group {
-            name: name.into(),
-            required: required.collect(),
+        let required = required.iter().map(ToString::to_string);
+        Some(Target::Group {
+            group: name.into(),
+            require: required.collect(),
         })
     };
-    let rule = || Some(RouteTarget::Shard("s".into()));
+    let rule = || Some(Target::Shard { shard: "s".into() });
     let expected = [
         (None, group("a", &[]), rule()),
         (Some("comes"), None, rule()),
@@ -359,7 +360,7 @@ fn routes_that_lead_elsewhere_are_listed_and_others_are_not() {
         (Some("goes"), rule(), None),
         (Some("moves"), group("a", &[]), group("b", &[])),
     ];
-    let expected = expected.map(|(route, before, after)| RouteChange {
+    let expected = expected.map(|(route, before, after)| RoutePlan {
         owner: "site default".into(),
         route: route.map(Into::into),
         before,
@@ -368,10 +369,10 @@ fn routes_that_lead_elsewhere_are_listed_and_others_are_not() {
     let found = compare(&before, &after, 10);
     assert_eq!(found.routes, expected);
     assert!(compare(&after, &after, 10).routes.is_empty());
-    let part = found.groups.iter().find(|group| !group.required.is_empty());
+    let part = found.groups.iter().find(|group| !group.require.is_empty());
     let part = part.expect("the part of a that is required now");
     assert_eq!(
-        (part.policy_before, part.policy_after),
+        (part.policy.before.as_deref(), part.policy.after.as_deref()),
         (None, Some("adaptive"))
     );
 }

@@ -4,22 +4,11 @@ use weir_balance::rules::{
     MessageRules, RequestChanges, ResponseChanges, RuleError, Variables, edit_request,
     edit_response, webdav,
 };
+use weir_state::RuleLines;
 
 use super::HypotheticalRequest;
 
 pub(super) const EMPTY_RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
-
-/// The changes that the rules of a listener, a route or a group make to a request and its response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RuleChanges {
-    /// The level of the rules, such as `route api`.
-    pub by: String,
-    /// Lines of the head that are removed (`- ...`) and added (`+ ...`).
-    pub request: Vec<String>,
-    /// The same for the response, of which only the names of removed headers are known. Other
-    /// lines describe changes that depend on the response.
-    pub response: Vec<String>,
-}
 
 /// Returns what the rules of each level change, in the order in which they apply to the request.
 pub(super) fn changes<'r>(
@@ -28,7 +17,7 @@ pub(super) fn changes<'r>(
     all_rules: &[&MessageRules],
     sketch: &HypotheticalRequest,
     variables: &Variables<'_>,
-) -> Vec<RuleChanges> {
+) -> Vec<RuleLines> {
     let HypotheticalRequest {
         method,
         target,
@@ -45,7 +34,7 @@ pub(super) fn changes<'r>(
     if let Some(identity_headers) = identity_headers
         && let Ok(after) = edit_request(&head, &[identity_headers], variables)
     {
-        removal = (after != head).then(|| RuleChanges {
+        removal = (after != head).then(|| RuleLines {
             by: "the protection of identity headers".to_owned(),
             request: difference(&head, &after),
             response: Vec::new(),
@@ -60,7 +49,7 @@ pub(super) fn changes<'r>(
         }
         Err(RuleError) => vec!["too many addresses: 400".to_owned()],
     };
-    let addresses = (!request.is_empty()).then(|| RuleChanges {
+    let addresses = (!request.is_empty()).then(|| RuleLines {
         by: "the replacement of addresses".to_owned(),
         request,
         response: Vec::new(),
@@ -74,7 +63,7 @@ pub(super) fn changes<'r>(
             Err(RuleError) => vec!["a rule cannot be carried out: 400".to_owned()],
         };
         let response = rules.response.iter();
-        RuleChanges {
+        RuleLines {
             by,
             request,
             response: response

@@ -4,15 +4,16 @@ use weir_balance::route::site::Route;
 use weir_balance::rules::addresses::{AddressChanges, BackendOrigin};
 use weir_balance::rules::{MessageRules, Variables, compression, cors};
 use weir_config::ErrorPage;
+use weir_state::RuleLines;
 
 use super::HypotheticalRequest;
-use super::changes::{EMPTY_RESPONSE, RuleChanges, difference};
+use super::changes::{EMPTY_RESPONSE, difference};
 
 pub(super) fn cors_changes(
     route: &Route,
     sketch: &HypotheticalRequest,
     variables: &Variables<'_>,
-) -> Option<RuleChanges> {
+) -> Option<RuleLines> {
     let settings = route.responses.cors.as_ref()?;
     let is_preflight = route.handles_preflight(sketch);
     let head = cors::apply(settings, variables.request, is_preflight, EMPTY_RESPONSE);
@@ -26,12 +27,12 @@ pub(super) fn cors_changes(
 pub(super) fn address_changes(
     levels: &[&MessageRules],
     variables: &Variables<'_>,
-) -> Option<RuleChanges> {
+) -> Option<RuleLines> {
     let changes = AddressChanges::new(levels, variables, BackendOrigin::default());
     response_changes("the replacement of addresses", changes.describe())
 }
 
-pub(super) fn compression_changes(route: &Route, variables: &Variables<'_>) -> Option<RuleChanges> {
+pub(super) fn compression_changes(route: &Route, variables: &Variables<'_>) -> Option<RuleLines> {
     let settings = route.responses.compression.as_ref()?;
     let types = settings.types.join(", ");
     let encoding = match compression::accepted(settings, variables.request).first() {
@@ -46,7 +47,7 @@ pub(super) fn compression_changes(route: &Route, variables: &Variables<'_>) -> O
     response_changes("compression", vec![vary, encoding])
 }
 
-pub(super) fn error_page_changes(pages: &[ErrorPage]) -> Option<RuleChanges> {
+pub(super) fn error_page_changes(pages: &[ErrorPage]) -> Option<RuleLines> {
     let lines = pages.iter().map(|page| {
         let statuses: Vec<String> = page.status.iter().map(u16::to_string).collect();
         let origin = if page.intercept {
@@ -59,8 +60,8 @@ pub(super) fn error_page_changes(pages: &[ErrorPage]) -> Option<RuleChanges> {
     response_changes("error_page", lines.collect())
 }
 
-fn response_changes(by: &str, response: Vec<String>) -> Option<RuleChanges> {
-    (!response.is_empty()).then(|| RuleChanges {
+fn response_changes(by: &str, response: Vec<String>) -> Option<RuleLines> {
+    (!response.is_empty()).then(|| RuleLines {
         by: by.to_owned(),
         request: Vec::new(),
         response,

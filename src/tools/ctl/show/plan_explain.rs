@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use weir_config::duration_text;
 use weir_state::{
-    Choice, EndedConnections, Explanation, Handover, LocalResponse, MovedKeys, Plan, ShardPlan,
-    ShardStep, Share, Target,
+    Choice, EndedConnections, Explanation, Handover, LocalResponse, MovedKeys, ObjectChangeKind,
+    Plan, ShardPlan, ShardStep, Share, Target,
 };
 
 use super::status::panic_line;
@@ -75,9 +75,9 @@ pub(super) fn summary(plan: &Plan) -> String {
     for change in &plan.changes {
         let words: Vec<&str> = change.path.splitn(4, '/').collect();
         let counts = kinds.entry(words.get(2).unwrap_or(&words[0])).or_default();
-        match &*change.change {
-            "added" => counts.added += 1,
-            "removed" => counts.removed += 1,
+        match change.change {
+            ObjectChangeKind::Added => counts.added += 1,
+            ObjectChangeKind::Removed => counts.removed += 1,
             _ => counts.changed += 1,
         }
     }

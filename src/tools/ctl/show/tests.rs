@@ -209,7 +209,7 @@ fn status_lists_every_worker_the_store_and_what_needs_attention() {
     let worker = |worker, epoch| Worker {
         worker,
         epoch,
-        state: "running".into(),
+        state: weir_state::WorkerStatus::Running,
         ..Worker::default()
     };
     let mut status = Status {
@@ -217,7 +217,7 @@ fn status_lists_every_worker_the_store_and_what_needs_attention() {
         ..Status::default()
     };
     (status.epoch.published, status.epoch.hash) = (9, "00ff".to_owned());
-    status.node.phase = "serving".into();
+    status.node.phase = weir_state::LifecyclePhase::Serving;
     let expected = "\
 epoch 9, serving
 configuration 00ff

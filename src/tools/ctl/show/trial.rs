@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weir_base::time::date::time_text;
-use weir_state::{Trial, TrialComparison};
+use weir_state::{Trial, TrialComparison, TrialState};
 
 use super::table::{Table, in_one_line};
 use crate::format::{micros, span};
@@ -12,14 +12,14 @@ use crate::format::{micros, span};
 pub(crate) fn headline(trial: &Trial) -> String {
     let until = time_text(Duration::from_millis(trial.until_ms));
     let took = span(trial.until_ms.saturating_sub(trial.since_ms) / 1000);
-    match &*trial.state {
-        "running" => format!(
+    match trial.state {
+        TrialState::Running => format!(
             "on trial for {} % of the clients, until {until}\n",
             trial.share
         ),
-        "stopped" => "trial stopped on this node; its end is not stored yet\n".to_owned(),
-        "accepted" => format!("trial accepted at {until}, after {took}\n"),
-        "unsure_kept" => format!("trial kept without a result at {until}, after {took}\n"),
+        TrialState::Stopped => "trial stopped on this node; its end is not stored yet\n".to_owned(),
+        TrialState::Accepted => format!("trial accepted at {until}, after {took}\n"),
+        TrialState::UnsureKept => format!("trial kept without a result at {until}, after {took}\n"),
         _ => format!("trial reverted at {until}, after {took}\n"),
     }
 }

@@ -397,7 +397,7 @@ fn workers(screen: &Screen) -> Vec<Row<'static>> {
     let each = screen.workers.iter().map(|worker| {
         Row::new([
             worker.worker.to_string(),
-            worker.state.clone(),
+            worker.state.to_string(),
             worker.epoch.to_string(),
             count(worker.requests),
             worker.connections.to_string(),

@@ -24,7 +24,7 @@ use crate::problem::{problem, rejected};
 use crate::v1::ApiContext;
 use crate::v1::extract::{ChangeParams, ObjectPathParam};
 use crate::v1::pages;
-use crate::v1::plan::{moved_keys, share};
+use crate::v1::plan::share;
 
 /// Number of keys that are sampled for a shard rule that hashes keys.
 const KEYS: u32 = 4096;
@@ -132,7 +132,7 @@ fn progress(table: &Table, name: &str, now: Duration) -> Option<Handover> {
         requests_moved: handover.stats.sum(|worker| worker.moved.read()),
         requests_to_previous: handover.stats.sum(|worker| worker.previous.read()),
         groups: change.groups.iter().map(share).collect(),
-        moves: change.moves.iter().map(moved_keys).collect(),
+        moves: change.moves.clone(),
         ..Handover::default()
     })
 }

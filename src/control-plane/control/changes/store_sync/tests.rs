@@ -9,6 +9,7 @@ use weir_balance::table::BackendState;
 use weir_base::epoch::Epoch;
 use weir_document::{ObjectPath, Operation, Section};
 use weir_fixtures::etcd::EtcdServer;
+use weir_state::LifecyclePhase;
 use weir_store::{
     Content, Etcd, MemoryStore, SigningKeys, Store, StoreError, StoreFeed, StoreFuture, Write,
 };
@@ -18,7 +19,6 @@ use super::*;
 use crate::changes::request::{AppliedChange, ChangeConditions};
 use crate::process::signals::ControlSignal;
 use crate::startup::bootstrap::InitialConfig;
-use crate::tables::publisher::LifecyclePhase;
 use crate::tests::etcd_settings;
 
 /// A store in memory that several loops follow, and that can be made unavailable.

@@ -1,6 +1,6 @@
 //! Checks that fail on all backends, although these may still serve requests.
 
-use weir_cluster::shared_checks::{Finding, FindingsMessage, TIMED_OUT};
+use weir_cluster::shared_checks::{Finding, FindingsMessage};
 
 use super::observed::{node, says};
 use super::*;
@@ -14,15 +14,15 @@ fn available(world: &World) -> [bool; 3] {
 #[test]
 fn only_a_timeout_of_a_backend_that_serves_requests_does_not_count() {
     for (failure, traffic, stays) in [
-        (TIMED_OUT, Some(200), true),
-        (TIMED_OUT, Some(503), false),
-        (TIMED_OUT, None, false),
-        ("status 503", Some(200), false),
+        (HealthReason::TIMED_OUT, Some(200), true),
+        (HealthReason::TIMED_OUT, Some(503), false),
+        (HealthReason::TIMED_OUT, None, false),
+        ("status 503".into(), Some(200), false),
     ] {
         let group = format!("{THREE}{HTTP}");
         for mut world in [World::new(&group), World::sharing_of(3, &group).0] {
             world.pass(5 * SECOND, |_| true);
-            world.failure = failure;
+            world.failure = failure.clone();
             world.traffic = traffic;
             world.pass(10 * SECOND, |_| false);
             assert_eq!(available(&world), [stays; 3], "{failure}, {traffic:?}");
@@ -37,9 +37,9 @@ fn timeouts_at_other_nodes_count_once_the_backend_stops_serving_or_says_no() {
     world.pass(5 * SECOND, |_| true);
     let others = [node("a"), node("b")];
     let keys = world.keys();
-    let timeouts = || says(&keys, &Finding::Down(TIMED_OUT.into()));
+    let timeouts = || says(&keys, &Finding::Down(HealthReason::TIMED_OUT));
     sharing.hear_in_test(&others, &[timeouts(), timeouts()]);
-    world.failure = TIMED_OUT;
+    world.failure = HealthReason::TIMED_OUT;
     world.pass(10 * SECOND, |_| false);
     assert_eq!(available(&world), [true; 3]);
     let no = || FindingsMessage::Page {

@@ -6,7 +6,7 @@ use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeups};
 use weir_base::slab::Key;
 use weir_config::{Priority, QueueOrder};
-use weir_health::status::{BackendRole, NO_LOCAL_RESOURCES};
+use weir_health::status::{BackendRole, CheckFailure};
 
 use super::*;
 
@@ -52,10 +52,10 @@ impl World {
         ticket.unwrap()
     }
 
-    fn end_check(&mut self, at: usize, result: Result<(), &'static str>) {
+    fn end_check(&mut self, at: usize, result: Result<(), HealthReason>) {
         self.tracker.turn(self.now);
         let Backend { slot, address, .. } = self.group().backends[at].clone();
-        let result = result.map(|()| Duration::ZERO).map_err(Into::into);
+        let result = result.map(|()| Duration::ZERO);
         self.tracker.checked(slot, address, &result, self.now);
     }
 }
@@ -64,7 +64,7 @@ impl World {
 fn group_opens_as_soon_as_all_backends_have_a_result() {
     let mut world = World::new(&format!("{THREE}{CHECK}"));
     world.end_check(0, Ok(()));
-    world.end_check(1, Err("status 503"));
+    world.end_check(1, Err("status 503".into()));
     assert_eq!(world.gates(), "h-h");
     assert!(world.group().standing.awaits_checks());
     world.end_check(2, Ok(()));
@@ -174,7 +174,7 @@ fn another_check_gives_no_traffic_to_a_backend_that_was_down() {
 fn lack_of_local_ports_changes_no_status() {
     let mut world = World::new(&format!("{THREE}{TCP}"));
     world.pass(SECOND, is_second);
-    world.failure = NO_LOCAL_RESOURCES;
+    world.failure = HealthReason::fixed(CheckFailure::LocalShortage, "no ports");
     assert!(world.pass(10 * SECOND, |_| false) < 150);
     assert_eq!(world.gates(), "-o-");
 }
@@ -183,8 +183,8 @@ fn lack_of_local_ports_changes_no_status() {
 fn replica_is_told_from_a_dead_backend() {
     let mut world = World::new(&format!("{THREE}{CHECK}selects_primary = true"));
     world.end_check(0, Ok(()));
-    world.end_check(1, Err("status 503"));
-    world.end_check(2, Err("connection refused"));
+    world.end_check(1, Err("status 503".into()));
+    world.end_check(2, Err(HealthReason::REFUSED));
     let table = &world.tracker.table;
     let group = &table.groups[&world.group().slot];
     let roles = Vec::from_iter(table.backends.values().map(|backend| backend.role(group)));

@@ -34,8 +34,8 @@ fn fuzz_target_database() {
                 runtime.block_on(postgresql(server(), user)),
             ];
             for reason in results.into_iter().filter_map(Result::err) {
-                let is_printable = reason.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-                assert!(is_printable && reason.len() < 200, "{reason:?}");
+                let is_printable = reason.text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+                assert!(is_printable && reason.text.len() < 200, "{reason:?}");
             }
         }
     });

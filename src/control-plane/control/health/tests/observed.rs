@@ -74,7 +74,7 @@ fn single_node_checks_all_backends_itself() {
     let reason = world.tracker.table.backends[&world.group().backends[1].slot]
         .record
         .judgement();
-    assert_eq!(reason.reason, "connection refused");
+    assert_eq!(reason.reason, HealthReason::REFUSED);
     assert_eq!(world.page(1)["quorum"], 1);
     assert_eq!(world.page(1)["items"][0]["node"], "me");
     world.pass(40 * SECOND, |_| true);
@@ -124,7 +124,7 @@ fn majority_of_checking_nodes_decides_and_dissent_is_flagged() {
     let judged = world.tracker.table.backends[&world.group().backends[0].slot]
         .record
         .judgement();
-    assert_eq!(judged.reason, "refused (2 of 3 observers)");
+    assert_eq!(judged.reason.text, "refused (2 of 3 observers)");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
         .record
         .judgement()
         .reason;
-    assert_eq!(why, "consecutive_5xx on a");
+    assert_eq!(why.text, "consecutive_5xx on a");
     assert_eq!(
         observing.own(keys[1]),
         Finding::Unknown,

@@ -114,7 +114,7 @@ fn requests_wait_for_a_backend_whose_address_has_become_silent() {
         let mut world = World::new(&format!("{THREE}{check}"));
         world.now += 2 * SECOND;
         for due in world.tracker.turn(world.now) {
-            let result = Err("timed out".into());
+            let result = Err(HealthReason::TIMED_OUT);
             world
                 .tracker
                 .checked(due.slot, due.address, &result, world.now);

@@ -58,7 +58,12 @@ fn node_keeps_the_backends_that_it_reaches_although_their_observers_do_not() {
     let (mut world, observing) = World::sharing(1);
     world.hear_others(&observing, 30, &Finding::Up, false);
     world.pass(SECOND, |_| true);
-    world.hear_others(&observing, 30, &Finding::Down("timed out".into()), false);
+    world.hear_others(
+        &observing,
+        30,
+        &Finding::Down(HealthReason::TIMED_OUT),
+        false,
+    );
     world.pass(SECOND, |address| !is_second(address));
     assert_eq!(world.status(1), HealthStatus::Down);
     let first = &world.tracker.table.backends[&world.group().backends[0].slot];
@@ -101,7 +106,7 @@ fn node_gives_up_a_primary_that_it_reaches_if_most_nodes_do_not() {
         world.hear_others(
             &observing,
             others,
-            &Finding::Down("timed out".into()),
+            &Finding::Down(HealthReason::TIMED_OUT),
             false,
         );
         world.pass(SECOND, |_| true);

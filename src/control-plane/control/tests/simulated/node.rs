@@ -16,13 +16,13 @@ use weir_cluster::{
 };
 use weir_document::Section;
 use weir_fixtures::simulated::SeededRng;
+use weir_state::LifecyclePhase;
 use weir_store::simulated::{Known, Read};
 use weir_store::{Registered, RegisteredNodes, Revision};
 
 use super::process::{Process, WORKERS};
 use crate::changes::request::Snapshot;
 use crate::cluster::ClusterView;
-use crate::tables::publisher::LifecyclePhase;
 
 #[path = "../../../cluster/quota/tests/counted.rs"]
 mod counted;

@@ -16,17 +16,16 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::probe::{CheckState, Probe};
-use crate::status::{
-    CONNECTION_REFUSED, HealthReason, NO_HTTP1_RESPONSE, NO_HTTP2_RESPONSE, Opinion, is_response,
-};
+use crate::status::{CheckFailure, HealthReason, Opinion};
 use weir_base::fault::Fault;
-use weir_cluster::shared_checks::{Finding, SharedCheckState, TIMED_OUT};
+use weir_base::time::micros;
+use weir_cluster::shared_checks::{Finding, SharedCheckState};
 
 use super::{StepContext, TableBackend};
+use crate::tracker::TICK;
 use crate::tracker::first_checks::{FirstCheck, TrafficGate};
 use crate::tracker::group::TrackedGroup;
 use crate::tracker::shared_checks::CheckAssignment;
-use crate::tracker::{TICK, unix_micros};
 
 /// Pause between the checks of a backend that no node reaches, at a node that is no observer.
 const RECHECK_AFTER: Duration = Duration::from_secs(60);
@@ -289,13 +288,13 @@ impl ActiveCheck {
 
     /// Reports whether a failure of the check shows only that the backend is busy. A timeout never
     /// brings a backend back, and does not undo a check that has just failed in another way.
-    fn is_only_busy(&self, reason: &str, entry: &TableBackend) -> bool {
-        reason == TIMED_OUT
+    fn is_only_busy(&self, reason: &HealthReason, entry: &TableBackend) -> bool {
+        reason.kind == CheckFailure::TimedOut
             && self.probe.opinion() != CheckState::Down
             && self
                 .failure
                 .as_ref()
-                .is_none_or(|previous| previous == TIMED_OUT)
+                .is_none_or(|previous| previous.kind == CheckFailure::TimedOut)
             && served_requests(entry) > self.served_before_check
     }
 
@@ -355,16 +354,14 @@ impl ActiveCheck {
             return;
         }
         let only_connects = context.group.traffic_is_a_check();
-        let lacks_response = matches!(
-            self.failure.as_deref(),
-            Some(NO_HTTP1_RESPONSE | NO_HTTP2_RESPONSE)
-        );
+        let failure = self.failure.as_ref().map(|reason| reason.kind);
+        let lacks_response = failure == Some(CheckFailure::NoHttpResponse);
         let is_gone = self.fails_here() && (only_connects || lacks_response);
-        match &self.failure {
-            Some(reason) if is_gone || reason == CONNECTION_REFUSED => {
-                entry.standing.begin_refusing(unix_micros(context.unix));
+        match failure {
+            Some(kind) if is_gone || kind == CheckFailure::Refused => {
+                entry.standing.begin_refusing(micros(context.unix));
             }
-            None if only_connects && entry.standing.is_closing(unix_micros(context.unix)) => {}
+            None if only_connects && entry.standing.is_closing(micros(context.unix)) => {}
             // Requests keep waiting until the backend may be used again. On demand there are none,
             // and a mark that stayed would keep the check running.
             None if self.probe.opinion() == CheckState::Up
@@ -414,7 +411,7 @@ impl ActiveCheck {
         let finding = match (self.probe.opinion(), &self.failure) {
             (CheckState::Unknown, _) => return None,
             (CheckState::Up, _) => Finding::Up,
-            (CheckState::Down, Some(reason)) => Finding::Down((&**reason).into()),
+            (CheckState::Down, Some(reason)) => Finding::Down(reason.clone()),
             (CheckState::Down, None) if before.is_down() => return None,
             (CheckState::Down, None) => Finding::Down("not enough checks passed".into()),
         };
@@ -431,7 +428,7 @@ impl ActiveCheck {
         let pace = &context.group.pace;
         let now = context.now;
         let (state, opinion) = match &shared.verdict {
-            Finding::Down(reason) => (CheckState::Down, Opinion::Down(reason.to_string().into())),
+            Finding::Down(reason) => (CheckState::Down, Opinion::Down(reason.clone())),
             Finding::Said(_) | Finding::Unknown => (CheckState::Unknown, Opinion::Unknown),
             Finding::Up => (CheckState::Up, Opinion::Up),
         };
@@ -450,9 +447,7 @@ impl ActiveCheck {
         if shared.look {
             self.probe.suspect(pace, now);
         }
-        let is_unreachable = opinion
-            .down_reason()
-            .is_some_and(|reason| !is_response(reason));
+        let is_unreachable = matches!(&opinion, Opinion::Down(reason) if !reason.is_response());
         if !is_unreachable || context.group.has_single_writer() {
             // A failed check may have marked the backend as refusing, which only a pass undoes.
             if self.second_opinion.take().is_some() && !shared.mine && state == CheckState::Up {

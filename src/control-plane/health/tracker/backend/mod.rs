@@ -31,8 +31,8 @@ use crate::heartbeat::{AcceptedHeartbeat, HeartbeatRejection, HeartbeatReport};
 use crate::load_report::LoadReport;
 use crate::panic::HealthCounts;
 use crate::status::{
-    BackendRole, CONNECTION_REFUSED, HealthReason, HealthRecord, HealthSource, HealthStatus,
-    HealthSummary, NO_LOCAL_RESOURCES, OperatorState, Opinion, Opinions, is_response,
+    BackendRole, CheckFailure, HealthReason, HealthRecord, HealthSource, HealthStatus,
+    HealthSummary, OperatorState, Opinion, Opinions,
 };
 use crate::{Moment, ramp};
 use weir_balance::backends::availability::{Availability, BackendAvailability, RAMP_FULL};
@@ -373,10 +373,7 @@ impl TrackedBackend {
         let Some(check) = &mut self.check else {
             return;
         };
-        if result
-            .as_ref()
-            .is_err_and(|reason| reason == NO_LOCAL_RESOURCES)
-        {
+        if matches!(result, Err(reason) if reason.kind == CheckFailure::LocalShortage) {
             return check.skip(context);
         }
         let first = check.first();
@@ -533,21 +530,21 @@ impl TrackedBackend {
         self.record.judgement().status
     }
 
-    /// Returns the status to show, with its reason. A backend of which nothing is known is
-    /// "unknown": no source has found it healthy, and none unhealthy.
+    /// Returns the status to show, with its reason. A backend has none until a source has found it
+    /// healthy or unhealthy.
     #[must_use]
-    pub fn shown_status(&self) -> (&'static str, HealthReason) {
+    pub fn shown_status(&self) -> (Option<HealthStatus>, HealthReason) {
         let HealthSummary { status, reason, .. } = self.record.judgement();
         let is_known = *status != HealthStatus::Up
             || self.opinions().is_confirmed()
             || self.record.history().next().is_some();
         match (is_known, &self.check) {
-            (true, _) => (status.name(), reason.clone()),
+            (true, _) => (Some(*status), reason.clone()),
             (false, Some(check)) if check.is_on_demand() => {
-                ("unknown", "checked only after a failed connection".into())
+                (None, "checked only after a failed connection".into())
             }
-            (false, Some(_)) => ("unknown", "not checked yet".into()),
-            (false, None) => ("unknown", "no health check".into()),
+            (false, Some(_)) => (None, "not checked yet".into()),
+            (false, None) => (None, "no health check".into()),
         }
     }
 
@@ -644,9 +641,9 @@ impl TrackedBackend {
             Opinion::Down(reason) => {
                 // If the check only connects, a closed port is how a replica says no.
                 let has_responded = if check.kind == CheckKind::Tcp && check.dialogue.is_empty() {
-                    reason == CONNECTION_REFUSED
+                    reason.kind == CheckFailure::Refused
                 } else {
-                    is_response(reason)
+                    reason.is_response()
                 };
                 let is_only_reason = self.record.judgement().source == Some(HealthSource::Check);
                 (has_responded && is_only_reason).then_some(BackendRole::Replica)
@@ -678,6 +675,6 @@ impl TrackedBackend {
     fn refuses_connections(&self) -> bool {
         let HealthSummary { source, reason, .. } = self.record.judgement();
         let is_unix = matches!(self.entry.address, Address::Unix(_));
-        *source == Some(HealthSource::Check) && (is_unix || reason == CONNECTION_REFUSED)
+        *source == Some(HealthSource::Check) && (is_unix || reason.kind == CheckFailure::Refused)
     }
 }

@@ -109,7 +109,7 @@ impl SharedEjection {
         if let Some(assignment) = self.assignment
             && own != self.published.as_ref()
         {
-            let finding = own.map(|reason| Finding::Down((&**reason).into()));
+            let finding = own.cloned().map(Finding::Down);
             exchange.found(assignment.key, finding.unwrap_or_default());
             self.published = own.cloned();
         }
@@ -128,6 +128,7 @@ impl SharedEjection {
                 reason: reason.to_string(),
                 // Nodes send "CAUSE on NODE".
                 cause: reason
+                    .text
                     .split(' ')
                     .next()
                     .and_then(|cause| cause.parse().ok()),

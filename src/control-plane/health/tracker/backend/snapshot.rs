@@ -14,7 +14,7 @@ use crate::agent::AgentState;
 use crate::circuit::{Circuit, CircuitState};
 use crate::heartbeat::{AcceptedHeartbeat, HeartbeatReport, HeartbeatState, Receiver};
 use crate::load_report::LoadReport;
-use crate::status::{HealthRecord, HealthSource, OperatorState, Opinion, Transition};
+use crate::status::{HealthReason, HealthRecord, HealthSource, OperatorState, Opinion, Transition};
 use serde::{Deserialize, Serialize};
 use weir_balance::backends::policy::FailoverState;
 use weir_balance::table::Group;
@@ -158,9 +158,10 @@ impl TrackedBackend {
         context: StepContext<'_>,
     ) {
         if let (Some(check), Some(reason)) = (&mut self.check, &snapshot.check) {
-            check.restore(reason.clone().into(), context);
+            let reason = HealthReason::decode(reason);
+            check.restore(reason.clone(), context);
             if let Some((exchange, assignment)) = exchange.zip(check.assignment) {
-                exchange.restore(assignment.key, Finding::Down((&**reason).into()));
+                exchange.restore(assignment.key, Finding::Down(reason));
             }
         }
         if let Some(check) = &mut self.check
@@ -308,7 +309,7 @@ impl TransitionSnapshot {
             from: was.from.name().to_owned(),
             to: was.to.name().to_owned(),
             source: was.source.name().to_owned(),
-            reason: was.reason.clone().into_owned(),
+            reason: was.reason.to_string(),
         }
     }
 

@@ -10,7 +10,7 @@
 use weir_balance::backends::availability::ExchangeResult;
 use weir_balance::route::shard::stateful::parse_redirect;
 use weir_base::fault::Fault;
-use weir_base::time::closing_window::micros;
+use weir_base::time::micros;
 use weir_http::{Framing, ResponseHead};
 use weir_runtime::driver::Driver;
 

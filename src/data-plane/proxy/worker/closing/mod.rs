@@ -17,7 +17,7 @@ use weir_base::fault::Fault;
 use weir_base::limits::CLOSED_MAX;
 use weir_base::slab::Key;
 use weir_base::time::closing_window::ClosingWindow;
-use weir_base::time::closing_window::micros;
+use weir_base::time::micros;
 use weir_base::time::ticks::TICK_MILLIS;
 use weir_link::DrainLimits;
 use weir_runtime::driver::Driver;

@@ -1,7 +1,7 @@
 //! A relay or an exchange that is a long connection, or may become one.
 
 use weir_base::slab::Key;
-use weir_base::time::closing_window::micros;
+use weir_base::time::micros;
 use weir_runtime::driver::Driver;
 
 use super::SECOND;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
-use strum::IntoStaticStr;
+use strum::{EnumString, IntoStaticStr};
 use weir_base::id::WorkerId;
 use weir_telemetry::health::EjectionStats;
 
@@ -15,7 +15,7 @@ use crate::backends::restart::PROBE_INTERVAL;
 use crate::backends::sticky::SessionMoves;
 
 /// The state of a circuit breaker, as workers and metrics see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
 #[repr(u8)]
 #[strum(serialize_all = "snake_case")]
 pub enum BreakerState {

@@ -1,6 +1,7 @@
 //! The state that a worker keeps for a group between picks.
 
 use weir_base::id::{GroupSlot, WorkerId};
+use weir_hashing::mix;
 
 use weir_base::splitmix::{STEP, mix};
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 use weir_base::address::Address;
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_base::limits::SHARD_CHAIN_MAX;
-use weir_base::time::closing_window::{ClosingWindow, micros};
+use weir_base::time::closing_window::ClosingWindow;
+use weir_base::time::micros;
 use weir_config::OnMove;
 use weir_hashing::hash_key;
 

@@ -89,7 +89,8 @@ pub enum ShardDecision {
 }
 
 /// Why a request is rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
 pub enum Reject {
     /// The key is in a body with a content coding.
     Compressed,

@@ -62,7 +62,7 @@ fn response(second: u64, per_second: [u64; 3]) -> Status {
     let total: u64 = per_second.iter().sum::<u64>() * second;
     let worker = |worker, requests| Worker {
         worker,
-        state: "running".into(),
+        state: weir_state::WorkerStatus::Running,
         epoch: 7,
         connections: 5,
         requests,
@@ -90,7 +90,7 @@ fn response(second: u64, per_second: [u64; 3]) -> Status {
             name: "edge-1".to_owned(),
             version: "0.1.0".to_owned(),
             uptime_ms: 60_000 + 1000 * second,
-            phase: "serving".into(),
+            phase: weir_state::LifecyclePhase::Serving,
             cpu_seconds: 0.25 * second as f64,
             resident_bytes: 50 << 20,
             ..Node::default()
