@@ -27,7 +27,7 @@ pub use reader::declare::{Shown, ShownKey};
 pub use reader::fields::{Bytes, HIDDEN, Secret};
 pub use reader::manual::{manual, reference};
 pub use reader::object_list::{ObjectList, Objects};
-pub use reader::print::{complete_paths, sections_to_toml};
+pub use reader::print::{append_sections, complete_paths, sections_to_toml};
 pub use reader::problem::{self, ConfigErrors, Problem, ProblemKind};
 pub use reader::references::{GroupRef, ListenerRef, ShardRef};
 pub use reader::regex_text::{

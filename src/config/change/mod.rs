@@ -26,6 +26,7 @@ use crate::sections::certificate::CertificateConfig;
 use crate::sections::group::backend::{BACKENDS_MAX, BackendConfig};
 use crate::sections::group::{self, GroupConfig};
 use crate::sections::listener::{DestinationRef, ListenerConfig};
+use crate::sections::node::overload::Overload;
 use crate::sections::shard::map::MapChanges;
 use crate::sections::shard::{ShardConfig, ShardFunction};
 use crate::sections::site::certificate::SiteCertificate;
@@ -44,6 +45,8 @@ const VACANT_MAX: usize = 32_768;
 
 /// The objects that a change touches. New ones come after all others of their kind.
 pub struct ObjectChanges<'o> {
+    /// The section `[overload]`. A node that is short of memory must be able to raise its limit.
+    pub overload: Option<Object<'o>>,
     /// New and changed certificates.
     pub certificates: Vec<Object<'o>>,
     /// New groups, and those with other settings, with all of their backends.
@@ -159,8 +162,9 @@ impl Config {
         let mut paths: Vec<&dyn Display> = vec![&""];
         let of_backends = changes.backends.iter().map(|changes| &changes.group);
         let objects = changes
-            .certificates
+            .overload
             .iter()
+            .chain(&changes.certificates)
             .chain(&changes.groups)
             .chain(of_backends)
             .chain(&changes.removed_groups)
@@ -184,6 +188,9 @@ impl Config {
             resized: BTreeSet::new(),
         };
         let mut written = root.items().iter();
+        if changes.overload.is_some() {
+            next.config.overload = Overload::read(written.next()?, None, &mut reader)?;
+        }
         for keys in written.by_ref().take(changes.certificates.len()) {
             next.put_certificate(keys, &mut reader)?;
         }
@@ -216,6 +223,16 @@ impl Config {
         let warnings = reader.finish(&root).ok()?;
         next.check_resized()?;
         next.finish(&paths[1..], warnings, changes)
+    }
+
+    /// Returns the bytes by which the hash tables are larger than `before`, without discovered
+    /// backends.
+    #[must_use]
+    pub fn table_growth_since(&self, before: &Config) -> u64 {
+        let indexes = before.index.as_ref().zip(self.index.as_ref());
+        indexes.map_or(0, |(old, new)| {
+            old.room.bytes.saturating_sub(new.room.bytes)
+        })
     }
 
     /// Returns the same configuration, which shares all equal objects with `before`.

@@ -149,6 +149,8 @@ pub(crate) struct Names<'n> {
 pub enum Shown {
     /// Keys that are written directly in the surrounding section.
     Flat(Vec<ShownKey>),
+    /// A value that is TOML already.
+    Printed(String),
     /// A section `[name]`.
     Table(Vec<ShownKey>),
     /// Sections `[[name]]`.
@@ -169,6 +171,7 @@ impl Shown {
     pub fn into_value(self) -> toml::Value {
         match self {
             Shown::Flat(keys) | Shown::Table(keys) => inline_table(keys),
+            Shown::Printed(text) => text.into(),
             Shown::Tables(list) => {
                 let tables: Vec<toml::Value> = list.into_iter().map(inline_table).collect();
                 tables.into()

@@ -18,6 +18,11 @@ pub fn sections_to_toml(keys: Vec<ShownKey>, secrets: &SecretSet) -> String {
     text
 }
 
+/// Appends further sections to a file.
+pub fn append_sections(keys: Vec<ShownKey>, secrets: &SecretSet, text: &mut String) {
+    write_keys(keys, "", secrets, text);
+}
+
 /// Makes the relative paths among the keys of a file start at `directory`.
 pub fn complete_paths(keys: &mut [ShownKey], directory: &Path) {
     complete_key_paths(keys, Config::KEYS, directory);
@@ -68,11 +73,25 @@ impl Shown {
         }
     }
 
+    /// Prints a list item by item, because a long one would take a kilobyte for each.
+    pub fn from_json_items(
+        items: impl Iterator<Item = serde_json::Value>,
+        secrets: &SecretSet,
+    ) -> Shown {
+        let mut text = "[".to_owned();
+        for (position, item) in items.enumerate() {
+            let separator = if position == 0 { "" } else { ", " };
+            let value = literal(Shown::from_json(&item).into_value(), secrets);
+            let _ = write!(text, "{separator}{value}");
+        }
+        Shown::Printed(text + "]")
+    }
+
     /// Reports whether nothing would be printed.
     pub(crate) fn is_empty(&self) -> bool {
         match self {
             Shown::Flat(keys) => keys.is_empty(),
-            Shown::Table(_) => false,
+            Shown::Printed(_) | Shown::Table(_) => false,
             Shown::Tables(list) => list.is_empty(),
             Shown::Value(value) => value.as_array().is_some_and(Vec::is_empty),
         }
@@ -89,6 +108,9 @@ fn write_keys(keys: Vec<ShownKey>, section: &str, secrets: &SecretSet, text: &mu
                 // Writing into a String cannot fail.
                 let _ = writeln!(text, "{} = {}", quoted(&key), literal(value, secrets));
             }
+            Shown::Printed(value) => {
+                let _ = writeln!(text, "{} = {value}", quoted(&key));
+            }
             shown => sections.push((key, shown)),
         }
     }
@@ -97,7 +119,7 @@ fn write_keys(keys: Vec<ShownKey>, section: &str, secrets: &SecretSet, text: &mu
         let name = format!("{section}{dot}{}", quoted(&key));
         let blank = if text.is_empty() { "" } else { "\n" };
         match shown {
-            Shown::Flat(_) | Shown::Value(_) => {}
+            Shown::Flat(_) | Shown::Printed(_) | Shown::Value(_) => {}
             Shown::Table(keys) => {
                 let _ = writeln!(text, "{blank}[{name}]");
                 write_keys(keys, &name, secrets, text);

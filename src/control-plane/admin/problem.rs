@@ -114,6 +114,7 @@ pub(super) fn rejected(rejection: &ChangeError, removed: &[ObjectPath]) -> Respo
         ChangeError::Busy
         | ChangeError::Ending
         | ChangeError::HandingOver
+        | ChangeError::Memory { .. }
         | ChangeError::Store(_)
         | ChangeError::Stuck(_) => StatusCode::SERVICE_UNAVAILABLE,
     };

@@ -4,57 +4,58 @@ use std::borrow::Cow;
 use std::path::Path;
 
 use weir_config::{
-    HIDDEN, SITE_DEFAULTS, SecretSet, Shown, ShownKey, complete_paths, replace_removed_keys,
-    sections_to_toml,
+    HIDDEN, SITE_DEFAULTS, SecretSet, Shown, ShownKey, append_sections, complete_paths,
+    replace_removed_keys,
 };
 
 use super::path::{Family, ObjectPath};
 use super::{
     Document, Entry, HANDOVER_KEY, HEALTH_KEY, LISTS, Section, backend_address, child_list,
 };
+use crate::footprint::printed_bytes;
 use crate::shards::shared_map::{MAP_KEY, with_fingerprint};
 
 /// Returns the document as a file, with the sections of the process.
 #[must_use]
 pub fn to_toml(process: &Section, document: &Document) -> String {
-    sections_to_toml(file_keys(process, document), &secrets(document))
+    print(process, document, None)
 }
 
 /// Returns the document as a file that can be started from anywhere. A node opens relative paths
 /// from its working `directory`, but in a file they would start at that file.
 #[must_use]
 pub fn to_movable_toml(process: &Section, document: &Document, directory: &Path) -> String {
-    let mut keys = file_keys(process, document);
-    complete_paths(&mut keys, directory);
-    sections_to_toml(keys, &secrets(document))
+    print(process, document, Some(directory))
 }
 
-fn secrets(document: &Document) -> SecretSet {
+/// Prints one object at a time, so that it takes little more memory than the text.
+fn print(process: &Section, document: &Document, directory: Option<&Path>) -> String {
     let entries = document.entries.values();
-    entries.flat_map(|entry| entry.secrets.expose()).collect()
-}
-
-fn file_keys(process: &Section, document: &Document) -> Vec<ShownKey> {
-    let settings = document.value(&ObjectPath::Settings);
-    let mut keys: Vec<ShownKey> = process
-        .iter()
-        .chain(settings.into_iter().flatten())
-        .map(|(key, value)| shown(key, value))
-        .collect();
-    for (key, family) in &LISTS {
-        let mut sections = sections(document, family);
-        if let Some(position) = document
-            .members(family)
-            .iter()
-            .position(ObjectPath::is_site_defaults)
-        {
-            let mut defaults = sections.remove(position);
-            defaults.retain(|(key, _)| key != "name");
-            keys.push((SITE_DEFAULTS.into(), Shown::Table(defaults)));
+    let secrets: SecretSet = entries.flat_map(|entry| entry.secrets.expose()).collect();
+    let mut text = String::with_capacity(printed_bytes(document) as usize);
+    let mut append = |mut keys: Vec<ShownKey>| {
+        if let Some(directory) = directory {
+            complete_paths(&mut keys, directory);
         }
-        keys.push(((*key).into(), Shown::Tables(sections)));
+        append_sections(keys, &secrets, &mut text);
+    };
+    let settings = document.value(&ObjectPath::Settings);
+    let top = process.iter().chain(settings.into_iter().flatten());
+    append(top.map(|(key, value)| shown(key, value)).collect());
+    for (key, family) in &LISTS {
+        let mut members = exported(document, family);
+        members.sort_by_key(|(path, _)| !path.is_site_defaults());
+        for (path, entry) in members {
+            let mut keys = section(document, path, entry, &secrets);
+            if path.is_site_defaults() {
+                keys.retain(|(key, _)| key != "name");
+                append(vec![(SITE_DEFAULTS.into(), Shown::Table(keys))]);
+            } else {
+                append(vec![((*key).into(), Shown::Tables(vec![keys]))]);
+            }
+        }
     }
-    keys
+    text
 }
 
 fn is_hidden(value: &serde_json::Value) -> bool {
@@ -65,41 +66,44 @@ fn shown(key: &str, value: &serde_json::Value) -> ShownKey {
     (key.to_owned().into(), Shown::from_json(value))
 }
 
-/// Does the same as [`shown`], with the maps of a shard rule in place of their fingerprints. Their
-/// entries are converted one by one, because a whole map as JSON takes a kilobyte for each.
-fn shown_with_maps(entry: &Entry, key: &str, value: &serde_json::Value) -> ShownKey {
+/// Does the same as [`shown`], with the maps of a shard rule in place of their fingerprints.
+fn shown_with_maps(
+    entry: &Entry,
+    key: &str,
+    value: &serde_json::Value,
+    secrets: &SecretSet,
+) -> ShownKey {
     if key == MAP_KEY
         && let Some(map) = with_fingerprint(&entry.maps, value)
     {
-        let entries =
-            (0..map.len()).map(|position| Shown::from_json(&map.entry(position)).into_value());
-        (
-            MAP_KEY.into(),
-            Shown::Value(toml::Value::Array(entries.collect())),
-        )
+        let entries = (0..map.len()).map(|position| map.entry(position));
+        (MAP_KEY.into(), Shown::from_json_items(entries, secrets))
     } else if key == HANDOVER_KEY
         && let Some(handover) = value.as_object()
     {
         let keys = handover
             .iter()
-            .map(|(key, value)| shown_with_maps(entry, key, value));
+            .map(|(key, value)| shown_with_maps(entry, key, value, secrets));
         (HANDOVER_KEY.into(), Shown::Table(keys.collect()))
     } else {
         shown(key, value)
     }
 }
 
-fn sections(document: &Document, family: &Family) -> Vec<Vec<ShownKey>> {
-    let members = document.sorted(family).into_iter();
+fn exported<'d>(document: &'d Document, family: &Family) -> Vec<(&'d ObjectPath, &'d Entry)> {
+    let mut members = document.sorted(family);
+    // weir orders these again, and they are useless without their private keys.
+    members.retain(|(_, entry)| !(entry.is_automatic() && entry.value.values().any(is_hidden)));
     members
-        // weir orders these again, and they are useless without their private keys.
-        .filter(|(_, entry)| !(entry.is_automatic() && entry.value.values().any(is_hidden)))
-        .map(|(path, entry)| section(document, path, entry))
-        .collect()
 }
 
 /// Returns the keys of an object. Reported health is left out, as it is not configuration.
-fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKey> {
+fn section(
+    document: &Document,
+    path: &ObjectPath,
+    entry: &Entry,
+    secrets: &SecretSet,
+) -> Vec<ShownKey> {
     let mut value = Cow::Borrowed(&entry.value);
     if let ObjectPath::Group(_) = path {
         replace_removed_keys(value.to_mut());
@@ -113,10 +117,13 @@ fn section(document: &Document, path: &ObjectPath, entry: &Entry) -> Vec<ShownKe
     let keys = value
         .iter()
         .filter(|(key, _)| *key != HEALTH_KEY)
-        .map(|(key, value)| shown_with_maps(entry, key, value));
+        .map(|(key, value)| shown_with_maps(entry, key, value, secrets));
     let mut keys: Vec<ShownKey> = name.into_iter().chain(keys).collect();
     if let Some((key, family)) = child_list(path) {
-        let parts = sections(document, &family);
+        let parts: Vec<_> = exported(document, &family)
+            .into_iter()
+            .map(|(path, entry)| section(document, path, entry, secrets))
+            .collect();
         // Backends that have only an address are written in the short form.
         let plain: Option<Vec<toml::Value>> = parts
             .iter()

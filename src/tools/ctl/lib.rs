@@ -89,7 +89,8 @@ pub fn run(ctl: &Ctl) -> CtlExit {
             verbose,
         } => match confirmed_plan(ctl, undoing(&json!(change)), *yes, *verbose) {
             // By its id, because another change may have become the last one meanwhile.
-            Ok(plan) => Some(undoing(&plan["undoes"]["id"])),
+            Ok(Some(plan)) => Some(undoing(&plan["undoes"]["id"])),
+            Ok(None) => Some(undoing(&json!(change))),
             Err(ending) => return ending,
         },
         CtlCommand::Transaction { file } => match read(file) {
@@ -160,19 +161,32 @@ fn undoing(change: &Value) -> Value {
     json!({"operations": [{"op": "undo", "change": change}]})
 }
 
-/// Shows the plan of a transaction, and asks for confirmation. Returns the plan, or the exit code
-/// if there is nothing to apply.
+/// Shows the plan of a transaction, and asks for confirmation. Returns the plan if the node could
+/// make one, or the exit code if there is nothing to apply.
 fn confirmed_plan(
     ctl: &Ctl,
     operations: Value,
     yes: bool,
     verbose: bool,
-) -> Result<Value, CtlExit> {
+) -> Result<Option<Value>, CtlExit> {
     let mut request = plan_explain::plan(operations, KEYS_DEFAULT, ctl.if_epoch);
     request.target = request::forced(trial::with_terms(request.target, &ctl.trial), ctl.force);
     let reply = ask(&ctl.node, &request).map_err(|error| failed(&error))?;
+    // A plan takes more memory than a small change, so a node may afford only the change.
+    let is_unavailable = reply.status == 503;
+    if is_unavailable && yes {
+        complain(&format!(
+            "continuing without a plan: {}",
+            rejection(reply.status, &reply.body)
+        ));
+        return Ok(None);
+    }
     if !reply.done {
-        return Err(rejected(&ctl.node, &request, &reply));
+        let ending = rejected(&ctl.node, &request, &reply);
+        if is_unavailable {
+            stderr::print_line("  to make the change without a plan, add --yes");
+        }
+        return Err(ending);
     }
     if !ctl.node.json {
         show(ResponseFormat::Plan { verbose }, &reply.body);
@@ -192,7 +206,7 @@ fn confirmed_plan(
         stderr::print_line("weir: nothing was changed");
         return Err(CtlExit::Rejected);
     }
-    Ok(reply.body)
+    Ok(Some(reply.body))
 }
 
 fn confirmed() -> bool {

@@ -45,9 +45,6 @@ const SMALL_BYTES: u64 = 64 << 10;
 /// The memory that a viewer or operator may cause by what a request contains.
 const RESTRICTED_BYTES_MAX: u64 = 128 * MIB;
 
-/// A viewer or operator gets one in this many bytes that the node has left.
-const RESTRICTED_SHARE: u64 = 6;
-
 /// The CPU time for one step of a viewer's or operator's request.
 const RESTRICTED_CPU_MAX: Duration = Duration::from_secs(10);
 
@@ -255,6 +252,25 @@ impl Budget {
         });
     }
 
+    /// Waits for a turn, unless the request may take any amount of memory.
+    pub(crate) async fn take_turn_if_limited(&self) {
+        if !self.is_unlimited() {
+            self.take_turn().await;
+        }
+    }
+
+    /// Charges all memory that the request may still take, for work that the control loop does.
+    /// Returns `None` if the node has no limit.
+    pub(crate) fn take_rest(&self) -> Option<u64> {
+        let mut spending = self.0.spending.lock();
+        let Some(turn) = &spending.turn else {
+            return self.latest_room().map(|_| SMALL_BYTES);
+        };
+        let rest = turn.room?.saturating_sub(spending.total);
+        spending.total += rest;
+        Some(rest)
+    }
+
     /// Ends the turn before the response, because the memory of the request is free again.
     pub(crate) fn end_turn(&self) {
         drop(std::mem::take(&mut *self.0.spending.lock()));
@@ -264,8 +280,8 @@ impl Budget {
     /// is needed.
     pub(crate) async fn reserve(&self, bytes: u64) -> Result<(), OverBudget> {
         let total = self.0.spending.lock().total.saturating_add(bytes);
-        if total > SMALL_BYTES && !self.is_unlimited() {
-            self.take_turn().await;
+        if total > SMALL_BYTES {
+            self.take_turn_if_limited().await;
         }
         self.charge(bytes, 0)
     }
@@ -284,14 +300,9 @@ impl Budget {
             let needed = spending.own;
             return Err(OverBudget::Role { needed });
         }
-        // An admin must be able to see and repair whatever the node is configured with.
-        let needed = if self.is_restricted() {
-            spending.total
-        } else {
-            spending.own
-        };
+        let needed = spending.total;
         match spending.turn.as_ref().and_then(|turn| turn.room) {
-            Some(room) if needed > room.max(SMALL_BYTES) => Err(OverBudget::Node { needed, room }),
+            Some(room) if needed > room => Err(OverBudget::Node { needed, room }),
             _ => Ok(()),
         }
     }
@@ -335,9 +346,7 @@ impl Budget {
         if bytes <= SMALL_BYTES {
             return work();
         }
-        if !self.is_unlimited() {
-            self.take_turn().await;
-        }
+        self.take_turn_if_limited().await;
         let rendering = self.run(move |budget| budget.charge(0, bytes).map(|()| work()));
         rendering.await.flatten().unwrap_or_else(Response::from)
     }
@@ -424,14 +433,11 @@ impl MemoryRoom {
             })
     }
 
-    /// Returns the memory for a request. A little is granted even in an overload, when the API is
-    /// needed most, and an admin gets enough for a repair.
+    /// Returns the memory for a request. The shares of the roles add up to what is free. A little
+    /// is granted even in an overload, when the API is needed most.
     fn share(self, role: AdminRole) -> u64 {
-        if role == AdminRole::Admin {
-            self.free.max(self.limit / 4)
-        } else {
-            self.free.max(self.limit / 32) / RESTRICTED_SHARE
-        }
+        let sixths = if role == AdminRole::Admin { 4 } else { 1 };
+        self.free.max(self.limit / 16) * sixths / 6
     }
 }
 

@@ -106,9 +106,7 @@ pub(super) async fn run(
     JsonObject(body): JsonObject,
 ) -> Response {
     // Regular expressions take long with a long path or header.
-    if !budget.is_unlimited() {
-        budget.take_turn().await;
-    }
+    budget.take_turn_if_limited().await;
     let explaining = budget.run(move |_| explained(&sources, &user, body));
     explaining.await.unwrap_or_else(Response::from)
 }

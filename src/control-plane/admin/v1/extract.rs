@@ -348,10 +348,21 @@ impl ChangeParams {
         &self,
         sources: &ApiContext,
         ops: Vec<Operation>,
-        conditions: ChangeConditions,
+        mut conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
+        conditions.spare_bytes = self.budget.take_rest();
         if !self.budget.has_turn() {
-            return sources.node.handle.change(ops, conditions).await;
+            // Most changes are small, and so need not wait for a turn.
+            match sources
+                .node
+                .handle
+                .change(ops.clone(), conditions.clone())
+                .await
+            {
+                Err(ChangeError::Memory { .. }) => self.budget.take_turn().await,
+                done => return done,
+            }
+            conditions.spare_bytes = self.budget.take_rest();
         }
         let handle = sources.node.handle.clone();
         let budget = self.budget.clone();

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use weir_base::epoch::Epoch;
 use weir_config::AdminRole;
 use weir_control::interfaces::export::from_document;
-use weir_document::footprint::document_bytes;
+use weir_document::footprint::export_bytes;
 use weir_document::hide_past_values;
 use weir_state::Status;
 
@@ -64,22 +64,27 @@ pub(super) struct ChangeListParams {
 pub(super) async fn changes(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<ChangeListParams>,
 ) -> Response {
     let snapshot = sources.node.handle.snapshot();
-    let mut changes = snapshot.document.history().list(snapshot.revision.0);
-    if params.automatic == Some(false) {
+    let bytes = snapshot.document.history().list_bytes();
+    let rendering = budget.render(bytes, move || {
+        let mut changes = snapshot.document.history().list(snapshot.revision.0);
+        if params.automatic == Some(false) {
+            changes.items.retain(|change| {
+                !change.automatic || change.trial.is_some() || change.unrecorded > 0
+            });
+        }
         changes
             .items
-            .retain(|change| !change.automatic || change.trial.is_some() || change.unrecorded > 0);
-    }
-    changes
-        .items
-        .truncate(params.limit.map_or(usize::MAX, usize::from));
-    if user.role != AdminRole::Admin {
-        hide_past_values(&snapshot.document, &mut changes.items);
-    }
-    json(&changes)
+            .truncate(params.limit.map_or(usize::MAX, usize::from));
+        if user.role != AdminRole::Admin {
+            hide_past_values(&snapshot.document, &mut changes.items);
+        }
+        json(&changes)
+    });
+    rendering.await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -112,11 +117,11 @@ pub(super) async fn export(
             "a session cannot export secrets; use the token",
         );
     }
-    // A long shard map takes seconds and much memory.
+    // A long shard map takes seconds.
     budget.take_turn().await;
     let snapshot = sources.node.handle.snapshot();
     let rendering = budget.run(move |budget| {
-        budget.charge(0, 2 * document_bytes(&snapshot.document))?;
+        budget.charge(0, export_bytes(&snapshot.document))?;
         Ok(from_document(
             &snapshot.process,
             &user.readable(&snapshot.document),

@@ -13,10 +13,10 @@ use serde_json::Value;
 use weir_balance::table::Table;
 use weir_config::{AdminRole, Config};
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
-use weir_document::footprint::Footprint;
+use weir_document::footprint::{Footprint, charge_change, undo_bytes};
 use weir_document::{
     CheckedDocument, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section,
-    check_moves, hide_past_values, require_effect, require_open_routes, validate, validate_change,
+    check_moves, hide_past_values, require_effect, require_open_routes, validate_change,
     validate_trial,
 };
 use weir_planner::compare::{Comparison, KEYS_DEFAULT, KeySample, RuleChange, SamplingMethod};
@@ -29,7 +29,7 @@ use super::{forecast, pages, transaction, trial};
 use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::budget::{Budget, OverBudget};
-use crate::problem::{invalid, rejected};
+use crate::problem::{invalid, problem, rejected};
 use crate::v1::shards::handover::handover_window;
 
 /// Maximum number of keys that can be requested.
@@ -118,6 +118,9 @@ fn apply(
         }
         _ => None,
     };
+    params
+        .budget
+        .charge(undo_bytes(&snapshot.document, &ops), 0)?;
     let mut warnings = replacement_warnings(&snapshot.document, &ops);
     warnings.extend(store_warning(snapshot, &ops));
     let unsaved = snapshot.store_path.is_none() && reloaded.is_none();
@@ -142,35 +145,27 @@ fn try_out(
 ) -> Result<(Plan, Arc<Table>), Box<Response>> {
     let AppliedPlan { ops, document, .. } = &applied;
     let reject = |rejection: ChangeError| Box::new(rejected(&rejection, &removed_by(ops)));
-    let begins_trial = applied.conditions.trial.is_some();
-    let on_trial = document.on_trial();
-    let planned = match &on_trial {
-        Some(on_trial) if begins_trial => on_trial,
-        _ => document,
-    };
-    charge_objects(
-        budget,
-        &snapshot.document,
-        on_trial.as_ref().unwrap_or(document),
-    )?;
-    check_trial(&snapshot.process, document, begins_trial)
-        .map_err(ChangeError::Invalid)
-        .and_then(|()| check_stateful(snapshot, document, ops, applied.conditions.force))
-        .map_err(reject)?;
-    budget.check()?;
-    let (before, after) =
-        validated(snapshot, planned).map_err(|errors| reject(ChangeError::Invalid(errors)))?;
+    let before = snapshot.config.as_deref().ok_or_else(|| {
+        Box::new(problem(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "no table published yet",
+        ))
+    })?;
+    charge_objects(budget, &snapshot.document, before, document)?;
+    let on_trial = applied.conditions.trial.and_then(|_| document.on_trial());
+    let planned = on_trial.as_ref().unwrap_or(document);
+    let after = validated(snapshot, before, &applied, on_trial.as_ref()).map_err(reject)?;
     let table_bytes = |config: &Config| {
         let space = dry_run::table_space(config, &snapshot.facts);
         // A hash table is built from a list of the same size.
         2 * space.bytes + BACKEND_BYTES * space.backends as u64
     };
-    charge_both(budget, table_bytes(&before), table_bytes(&after))?;
+    charge_both(budget, table_bytes(before), table_bytes(&after))?;
     let keys = KeySample {
         count: applied.keys,
         is_needed: &|| budget.check().is_ok(),
     };
-    let run = dry_run::run(&before, &after, &snapshot.facts, keys);
+    let run = dry_run::run(before, &after, &snapshot.facts, keys);
     budget.check()?;
     let history = snapshot.document.history();
     let mut plan = Plan {
@@ -186,15 +181,31 @@ fn try_out(
     Ok((plan, run.table))
 }
 
-/// Charges the memory for the configurations and tables of two documents.
-fn charge_objects(budget: &Budget, before: &Document, after: &Document) -> Result<(), OverBudget> {
+/// Charges the memory for validating a change, and for the objects in both tables.
+fn charge_objects(
+    budget: &Budget,
+    before: &Document,
+    config: &Config,
+    after: &Document,
+) -> Result<(), OverBudget> {
     if budget.is_unlimited() {
         return Ok(());
     }
-    let before = Footprint::new(before);
-    let after = Footprint::new(after);
-    charge_both(budget, before.bytes(), after.bytes())?;
-    charge_both(budget, before.expression_bytes(), after.expression_bytes())
+    let served = Footprint::new(before);
+    let planned = after.on_trial().unwrap_or_else(|| after.clone());
+    charge_both(
+        budget,
+        served.table_bytes(),
+        Footprint::new(&planned).table_bytes(),
+    )?;
+    // Any request can need one copy of what is served.
+    let mut copy_bytes = served.config_bytes();
+    charge_change(before, config, after, &mut |bytes| {
+        let configured = bytes.min(copy_bytes);
+        copy_bytes -= configured;
+        budget.charge(bytes - configured, configured)
+    })?;
+    Ok(())
 }
 
 /// Charges the memory for both sides of a plan. Only the growth is due to the request.
@@ -271,43 +282,41 @@ fn changed(
     })
 }
 
-/// Rejects a document that moves keys of a stateful rule, as the change itself would.
-fn check_stateful(
+/// Validates a change as the control loop would. Returns the configuration after it, or that of the
+/// document `on_trial` if it begins one.
+fn validated(
     snapshot: &Snapshot,
-    document: &Document,
-    ops: &[Operation],
-    force: bool,
-) -> Result<(), ChangeError> {
-    if !snapshot.document.has_stateful_rules() && !document.has_stateful_rules() {
-        return Ok(());
-    }
+    config: &Config,
+    applied: &AppliedPlan,
+    on_trial: Option<&Document>,
+) -> Result<Config, ChangeError> {
     let process = &snapshot.process;
+    let document = &applied.document;
+    let validate = |next| {
+        validate_change(process, &snapshot.document, config, next).map_err(ChangeError::Invalid)
+    };
+    let stored = validate(document)?;
+    let joined = validate_trial(process, document, &stored).map_err(ChangeError::Invalid)?;
     let before = CheckedDocument {
         process,
         document: &snapshot.document,
-        config: &validate(process, &snapshot.document).map_err(ChangeError::Invalid)?,
+        config,
     };
-    let config = &validate_change(process, before.document, before.config, document)
-        .map_err(ChangeError::Invalid)?;
     let after = CheckedDocument {
         process,
         document,
-        config,
+        config: &stored,
     };
-    Ok(check_moves(before, after, ops, force)?)
-}
-
-/// Validates the trial of a document, if it has one.
-fn check_trial(
-    process: &Section,
-    document: &Document,
-    begins: bool,
-) -> Result<(), Vec<ObjectError>> {
-    if document.running_trial().is_none() {
-        return Ok(());
-    }
-    let joined = validate_trial(process, document, &validate(process, document)?)?;
-    require_effect(if begins { joined.as_ref() } else { None })
+    check_moves(before, after, &applied.ops, applied.conditions.force)?;
+    let planned = match on_trial {
+        Some(on_trial) => {
+            require_effect(joined.as_ref()).map_err(ChangeError::Invalid)?;
+            validate(on_trial)?
+        }
+        None => stored,
+    };
+    require_open_routes(config, &planned).map_err(ChangeError::Invalid)?;
+    Ok(planned)
 }
 
 /// Removes the field `keys` from a body and returns its value, or the default if it is missing.
@@ -365,17 +374,6 @@ fn kept(ops: &[Operation], after: &Document) -> Vec<String> {
         }
     }
     kept
-}
-
-/// Returns the configurations before and after a change.
-fn validated(
-    snapshot: &Snapshot,
-    document: &Document,
-) -> Result<(Config, Config), Vec<ObjectError>> {
-    let before = validate(&snapshot.process, &snapshot.document)?;
-    let after = validate(&snapshot.process, document)?;
-    require_open_routes(&before, &after)?;
-    Ok((before, after))
 }
 
 /// Describes the differences between two documents, and between their tables.

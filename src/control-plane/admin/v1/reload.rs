@@ -13,6 +13,7 @@ use weir_control::certificates::{CertificateReader, directory_warnings};
 use weir_control::reload::ReloadError;
 use weir_control::startup::first_document::stateful_warning;
 use weir_control::startup::named_files;
+use weir_document::footprint::file_bytes;
 use weir_runtime::fs::files::{READ_WITHIN, within};
 use weir_state::{FieldError, Reload};
 
@@ -21,14 +22,20 @@ use super::pages;
 use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::problem::{problem, problem_with};
 
 pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     _: NoTrial,
 ) -> Response {
     let node = &sources.node;
+    budget.take_turn_if_limited().await;
+    if let Err(over) = budget.charge(0, file_bytes(&node.handle.snapshot().file)) {
+        return over.into();
+    }
     let reloaded = match timeout(WAIT_DEFAULT, node.reloads.request(user.name)).await {
         Ok(Ok(reloaded)) => reloaded,
         Ok(Err(ReloadError::Invalid(errors))) => return config_problems(&errors),

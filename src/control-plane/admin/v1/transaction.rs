@@ -8,6 +8,7 @@ use axum::response::Response;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weir_document::footprint::undo_bytes;
 use weir_document::{
     Family, ObjectError, ObjectPath, Operation, Section, SiblingPosition, mark_secrets, split_json,
 };
@@ -90,6 +91,10 @@ pub(super) async fn run(
         Err(field_error) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[field_error]),
     };
     let is_undo = matches!(ops[..], [Operation::Undo { .. }]);
+    let bytes = undo_bytes(&sources.node.handle.snapshot().document, &ops);
+    if let Err(over) = params.budget.reserve(bytes).await {
+        return over.into();
+    }
     let mut paths = paths(&ops);
     let conditions = params.conditions(&paths);
     match holds::change(&sources, &params, ops, conditions).await {

@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use weir_config::{AdminRole, duration_text};
+use weir_document::footprint::file_bytes;
 use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
 use weir_host::config_file;
 use weir_runtime::clock::unix_time;
@@ -88,13 +89,16 @@ pub(super) async fn check_file(
     }
     let ops = ops.to_vec();
     let path = sources.node.config_path.clone();
-    if !budget.is_unlimited() {
-        budget.take_turn().await;
+    budget.take_turn_if_limited().await;
+    let file = snapshot.file.clone();
+    if budget
+        .run(move |_| config_file::is_unchanged(&file))
+        .await?
+    {
+        return Ok(());
     }
+    budget.charge(0, file_bytes(&snapshot.file))?;
     let edited = budget.run(move |budget| {
-        if config_file::is_unchanged(&snapshot.file) {
-            return None;
-        }
         // A node cannot start from an invalid file.
         let (file, _) = config_file::read(&path).ok()?;
         let current = &snapshot.document;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weir_document::footprint::charge_change;
 use weir_document::{
     Damage, Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
 };
@@ -132,6 +133,18 @@ fn evaluate(
         .document
         .changed_while(&request.ops, unix_time(), &has_time)?;
     request.conditions.check_role(&before.document, &changed)?;
+    let mut needed = 0;
+    let mut charge = |bytes| {
+        needed += bytes;
+        match request.conditions.spare_bytes {
+            Some(spare) if needed > spare => Err(ChangeError::Memory { needed, spare }),
+            _ => Ok(()),
+        }
+    };
+    if request.conditions.spare_bytes.is_some() {
+        let table_bytes = charge_change(&before.document, &before.config, &changed, &mut charge)?;
+        charge(table_bytes)?;
+    }
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =
@@ -166,6 +179,8 @@ fn evaluate(
             .conditions
             .check_tables(before.served(), after.served(), &snapshot.facts)?;
     }
+    // A hash table is built from a list of the same size.
+    charge(2 * after.config.table_growth_since(&before.config))?;
     let force = request.conditions.force;
     check_moves(before.checked(), after.checked(), &request.ops, force)?;
     if request.conditions.trial.is_some() {

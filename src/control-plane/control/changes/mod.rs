@@ -406,6 +406,7 @@ impl Changes {
             process: self.current.process.clone(),
             store_path: self.file.store_path(),
             document: self.current.document.clone(),
+            config: Some(Arc::new(self.current.config.clone())),
             file: self.file.document().clone(),
             facts: self.discovery.facts(),
             hash: self.handle.snapshot().hash_for(&self.current.document),

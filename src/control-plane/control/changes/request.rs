@@ -174,6 +174,8 @@ pub struct ChangeConditions {
     pub restores: bool,
     /// The size to which the change may enlarge all hash tables together.
     pub table_bytes_max: Option<u64>,
+    /// The memory that validating and compiling the change may take.
+    pub spare_bytes: Option<u64>,
 }
 
 /// A change that was stored and published.
@@ -226,6 +228,15 @@ pub enum ChangeError {
     /// The node cannot use its certificates or other TLS files.
     #[error("{0}")]
     Machine(String),
+    /// The change may take more memory than its conditions allow.
+    #[error(
+        "the change may need {} MiB of memory or more, but this node can spare only {} MiB for \
+         this role; a change that has an error or affects all sites needs a copy of the whole \
+         configuration; correct or divide it, or raise the memory limit",
+        needed.div_ceil(1 << 20),
+        spare >> 20
+    )]
+    Memory { needed: u64, spare: u64 },
     /// No group has a backend with this id.
     #[error("no group has a server {0}")]
     NoBackend(String),
@@ -302,6 +313,7 @@ impl ChangeError {
             | ChangeError::Conflict(_)
             | ChangeError::Ending
             | ChangeError::HandingOver
+            | ChangeError::Memory { .. }
             | ChangeError::Store(_)
             | ChangeError::Stuck(_) => false,
         }
@@ -334,6 +346,8 @@ pub struct Snapshot {
     pub process: Section,
     /// All other settings.
     pub document: Document,
+    /// The result of validating these two; `None` until the first table is published.
+    pub config: Option<Arc<Config>>,
     /// The store file in use. `process` may specify a different one after a reload.
     pub store_path: Option<PathBuf>,
     /// The objects of the configuration file when it was last read.

@@ -54,13 +54,14 @@ pub fn from_document(process: &Section, document: &Document, with_secrets: bool)
         .map(|text| format!("# Incomplete, because the store is damaged: {text}\n"))
         .collect();
     let document = document.for_export(unix_time());
-    let text = if with_secrets {
+    let mut text = if with_secrets {
         to_movable_toml(process, &document, &directory)
     } else {
         let process = without_secrets(process);
         to_movable_toml(&process, &document.without_secrets(), &directory)
     };
-    warnings + &text
+    text.insert_str(0, &warnings);
+    text
 }
 
 /// Exports the content of a store.

@@ -161,6 +161,16 @@ impl ChangeHistory {
         }
     }
 
+    /// Returns the memory that listing the changes takes.
+    #[must_use]
+    pub fn list_bytes(&self) -> u64 {
+        let shown = self.records.values().map(|record| {
+            let inverse = record.inverse.as_ref().map_or(0, String::len);
+            record.bytes.saturating_sub(inverse) as u64
+        });
+        3 * shown.sum::<u64>()
+    }
+
     /// Returns the changes that `before` does not have, the oldest first.
     pub fn since(&self, before: &ChangeHistory) -> impl Iterator<Item = RecentChange> {
         let records = self

@@ -5,23 +5,42 @@
 
 use serde_json::Value;
 use weir_base::limits::REGEX_BYTES_MAX;
-use weir_config::{ALL_REGEX_BYTES_MAX, SITE_DEFAULTS, compiled_regex_bytes};
+use weir_config::{ALL_REGEX_BYTES_MAX, Config, SITE_DEFAULTS, compiled_regex_bytes};
 
+use super::{Differing, changes};
+use crate::secrets::hiding::hidden;
 use crate::shards::moved_keys::as_list;
 use crate::shards::shared_map::SharedMap;
-use crate::{Document, Entry, Family, ObjectPath, Section, child_list};
+use crate::{Document, Entry, Family, ObjectPath, Operation, Section, child_list};
 
-/// The first node of a section's tree.
-const SECTION_BYTES: u64 = 640;
+/// The memory for the parts of a section, without their text.
+struct PartSizes {
+    section: u64,
+    /// A key or a value.
+    slot: u64,
+    /// An entry of a map, or a backend that is written as an address.
+    item: u64,
+}
 
-/// A key or a value without its text, with the spare room in its section or list.
-const SLOT_BYTES: u64 = 64;
+/// A section has the first node of its tree, and a slot has the spare room around it.
+const PARSED: PartSizes = PartSizes {
+    section: 640,
+    slot: 64,
+    item: 1024,
+};
 
-/// An entry of a map, or a backend that is written as an address, as a section.
-const ITEM_BYTES: u64 = 1024;
+const PRINTED: PartSizes = PartSizes {
+    section: 32,
+    slot: 8,
+    item: 0,
+};
 
-/// An object in a configuration and in its routing table.
-const COMPILED_BYTES: u64 = 3 * 1024;
+/// An object in a configuration, and in its routing table, beside its settings.
+const READ_BYTES: u64 = 1024;
+const COMPILED_BYTES: u64 = 1024;
+
+/// An object that an undo restores or removes.
+const UNDONE_BYTES: u64 = 4096;
 
 /// A host or route of a site in the index of one listener.
 const INDEX_BYTES: u64 = 128;
@@ -30,40 +49,140 @@ const INDEX_BYTES: u64 = 128;
 const SYNTAX_BYTES: u64 = 512;
 const UNICODE_SYNTAX_BYTES: u64 = 8 * 1024;
 
-/// The memory that validating a document and compiling its table takes, without hash tables.
+/// The memory for validating some objects, and for compiling them without hash tables.
+#[derive(Default)]
 pub struct Footprint<'d> {
-    bytes: u64,
+    config_bytes: u64,
+    table_bytes: u64,
     expressions: Vec<&'d str>,
 }
 
+/// Calls `charge` with the memory for each step of validating a change, before that step is taken.
+/// `config` must be the one that `before` describes. Returns the memory for compiling the change.
+///
+/// # Errors
+/// The first error of `charge`.
+pub fn charge_change<E>(
+    before: &Document,
+    config: &Config,
+    after: &Document,
+    charge: &mut dyn FnMut(u64) -> Result<(), E>,
+) -> Result<u64, E> {
+    // Plans and the history copy the previous values.
+    let replaced = after.differences_from(before).filter_map(|(_, old, new)| {
+        Some(section_bytes(&old?.value) + differing_map_bytes(old?, new.map(AsRef::as_ref)))
+    });
+    charge(replaced.sum())?;
+    let mut table_bytes = 0;
+    for next in [Some(after), after.on_trial().as_ref()]
+        .into_iter()
+        .flatten()
+    {
+        if let Some(differing) = Differing::between(before, next) {
+            let touched = Footprint::touched(before, next, &differing);
+            touched.charge(charge)?;
+            if changes(before, next).is_some_and(|changes| config.changed(&changes).is_some()) {
+                table_bytes += touched.table_bytes;
+                continue;
+            }
+        }
+        let whole = Footprint::new(next);
+        whole.charge(charge)?;
+        // What the version on trial has in common with the other one is not kept twice.
+        return Ok(table_bytes + whole.table_bytes);
+    }
+    Ok(table_bytes)
+}
+
 impl<'d> Footprint<'d> {
+    /// Returns the footprint of all objects.
     #[must_use]
     pub fn new(document: &'d Document) -> Footprint<'d> {
-        let sites = document.family_entries(&Family::Sites).count() as u64;
-        let listeners = document.family_entries(&Family::Listeners).count() as u64;
-        let mut footprint = Footprint {
-            bytes: 0,
-            expressions: Vec::new(),
-        };
+        let mut footprint = Footprint::default();
+        let sites = document.family_entries(&Family::Sites);
+        footprint.add_sites(document, sites.map(|(path, _)| path));
         for (path, entry) in &document.entries {
-            let owner = path.parent().unwrap_or_else(|| path.clone());
-            let mut bytes = COMPILED_BYTES + 2 * entry_bytes(entry);
-            if let ObjectPath::Site(name) = &owner {
-                let hosts = entry.value.get("hosts").map_or(&[][..], as_list);
-                bytes += listeners * INDEX_BYTES * (1 + hosts.len() as u64);
-                if **name == *SITE_DEFAULTS {
-                    bytes = bytes.saturating_mul(sites);
-                }
+            if !matches!(path, ObjectPath::Site(_) | ObjectPath::Route { .. }) {
+                footprint.add(entry, entry_bytes(entry), 1);
             }
-            footprint.bytes = footprint.bytes.saturating_add(bytes);
-            footprint.find_expressions(&entry.value, false);
         }
         footprint
     }
 
-    /// Returns the memory without compiled regular expressions.
+    /// Returns the footprint of the objects that are read if no others have to be.
+    fn touched(before: &Document, after: &'d Document, differing: &Differing<'d>) -> Footprint<'d> {
+        let mut footprint = Footprint::default();
+        if !differing.sites.is_empty() {
+            footprint.add_sites(after, differing.sites.iter());
+        }
+        let backends = differing
+            .backends
+            .values()
+            .flatten()
+            .map(|(path, ..)| *path);
+        for path in backends
+            .chain(&differing.groups)
+            .chain(&differing.certificates)
+        {
+            for entry in with_parts(after, path) {
+                footprint.add(entry, entry_bytes(entry), 1);
+            }
+        }
+        for path in &differing.shards {
+            if let Some(rule) = after.entries.get(path) {
+                let map = differing_map_bytes(rule, before.entries.get(path).map(AsRef::as_ref));
+                footprint.add(rule, section_bytes(&rule.value) + map, 1);
+            }
+        }
+        footprint
+    }
+
+    /// Adds sites with their routes, and a copy of the defaults for each.
+    fn add_sites<'p>(
+        &mut self,
+        document: &'d Document,
+        sites: impl Iterator<Item = &'p ObjectPath>,
+    ) {
+        let listeners = document.family_entries(&Family::Listeners).count() as u64;
+        let mut copies = 0;
+        for path in sites {
+            for entry in with_parts(document, path) {
+                let hosts = entry.value.get("hosts").map_or(&[][..], as_list);
+                self.table_bytes += listeners * INDEX_BYTES * (1 + hosts.len() as u64);
+                self.add(entry, entry_bytes(entry), 1);
+            }
+            copies += 1;
+        }
+        for entry in with_parts(document, &Family::Sites.member(SITE_DEFAULTS)) {
+            self.add(entry, entry_bytes(entry), copies);
+        }
+    }
+
+    /// Adds an object whose settings take these bytes as JSON.
+    fn add(&mut self, entry: &'d Entry, bytes: u64, copies: u64) {
+        self.config_bytes += copies * (READ_BYTES + bytes);
+        self.table_bytes += copies * (COMPILED_BYTES + bytes / 2);
+        self.find_expressions(&entry.value, false);
+    }
+
     #[must_use]
-    pub fn bytes(&self) -> u64 {
+    pub fn config_bytes(&self) -> u64 {
+        self.config_bytes
+    }
+
+    #[must_use]
+    pub fn table_bytes(&self) -> u64 {
+        self.table_bytes
+    }
+
+    /// Charges the configuration. Its expressions are measured only if they can be parsed.
+    fn charge<E>(&self, charge: &mut dyn FnMut(u64) -> Result<(), E>) -> Result<(), E> {
+        charge(self.config_bytes + self.parsing_bytes())?;
+        charge(self.expression_bytes())
+    }
+
+    /// Returns the memory for parsing the longest regular expression.
+    fn parsing_bytes(&self) -> u64 {
         let parsing = self.expressions.iter().map(|text| {
             // Only a flag turns Unicode on.
             let mut groups = text.split("(?").skip(1);
@@ -78,12 +197,11 @@ impl<'d> Footprint<'d> {
             };
             factor * text.len() as u64
         });
-        self.bytes.saturating_add(parsing.max().unwrap_or(0))
+        parsing.max().unwrap_or(0)
     }
 
     /// Compiles the regular expressions one at a time, and returns their memory.
-    #[must_use]
-    pub fn expression_bytes(&self) -> u64 {
+    fn expression_bytes(&self) -> u64 {
         let mut sum = 0;
         for text in &self.expressions {
             // The validation stops there, too.
@@ -116,54 +234,115 @@ impl<'d> Footprint<'d> {
 /// Returns the memory of one copy of a section, when it is split into objects.
 #[must_use]
 pub fn section_bytes(section: &Section) -> u64 {
-    nested_bytes(section, 0)
+    PARSED.nested_bytes(section, 0)
 }
 
 /// Returns the memory that showing an object with its parts takes.
 #[must_use]
 pub fn object_bytes(document: &Document, path: &ObjectPath) -> u64 {
-    let own = document.entries.get(path).map_or(0, |own| entry_bytes(own));
-    let parts = child_list(path).map_or(0, |(_, family)| {
-        let parts = document.family_entries(&family);
-        parts.map(|(_, part)| entry_bytes(part)).sum()
-    });
-    own + parts
+    with_parts(document, path).map(entry_bytes).sum()
 }
 
-/// Returns the memory that showing all objects takes.
+/// Returns the memory that reading the file with these objects takes.
 #[must_use]
-pub fn document_bytes(document: &Document) -> u64 {
-    let entries = document.entries.values();
-    entries.map(|entry| entry_bytes(entry)).sum()
+pub fn file_bytes(file: &Document) -> u64 {
+    let entries = file.entries.values();
+    entries.map(|entry| 3 * entry_bytes(entry)).sum()
+}
+
+/// Returns the memory for the objects that these operations take back, if they are an undo.
+#[must_use]
+pub fn undo_bytes(document: &Document, ops: &[Operation]) -> u64 {
+    let undone = document.history().undone_by(ops);
+    undone.map_or(0, |change| {
+        UNDONE_BYTES * (change.objects.len() + change.left_out) as u64
+    })
+}
+
+/// Returns the memory for an export: its text, copies of the objects with secrets, and the object
+/// that is being printed.
+#[must_use]
+pub fn export_bytes(document: &Document) -> u64 {
+    let mut bytes = printed_bytes(document);
+    let mut largest = 0;
+    for (path, entry) in &document.entries {
+        if hidden(&entry.value, &entry.secrets).is_some() {
+            bytes += section_bytes(&entry.value);
+        }
+        let parts = with_parts(document, path).map(|part| section_bytes(&part.value));
+        largest = largest.max(parts.sum::<u64>() + map_text_bytes(entry));
+        bytes += PARSED.slot;
+    }
+    bytes + largest
+}
+
+/// Returns the length of the document as a file.
+pub(crate) fn printed_bytes(document: &Document) -> u64 {
+    let each = document.entries.iter().map(|(path, entry)| {
+        let name = path.name().map_or(0, |name| name.len() as u64);
+        name + PRINTED.nested_bytes(&entry.value, 0) + map_text_bytes(entry)
+    });
+    each.sum()
+}
+
+fn with_parts<'d>(
+    document: &'d Document,
+    path: &ObjectPath,
+) -> impl Iterator<Item = &'d Entry> + use<'d> {
+    let mut entries = Vec::from_iter(document.entries.get(path).map(AsRef::as_ref));
+    if let Some((_, family)) = child_list(path) {
+        entries.extend(document.family_entries(&family).map(|(_, part)| part));
+    }
+    entries.into_iter()
 }
 
 fn entry_bytes(entry: &Entry) -> u64 {
     let items: usize = entry.maps.iter().map(SharedMap::len).sum();
-    section_bytes(&entry.value) + ITEM_BYTES * items as u64
+    section_bytes(&entry.value) + PARSED.item * items as u64
 }
 
-/// Errors and differences repeat the keys around a value, whose length is `prefix`.
-fn nested_bytes(section: &Section, prefix: u64) -> u64 {
-    let members = section.iter().map(|(key, value)| {
-        let name = prefix + key.len() as u64;
-        let backends = if key == "backends" {
-            as_list(value).len() as u64
-        } else {
-            0
-        };
-        name + value_bytes(value, name) + backends * ITEM_BYTES
-    });
-    SECTION_BYTES + members.sum::<u64>()
+/// Returns the memory for the entries of a rule's map that its `other` version does not share.
+fn differing_map_bytes(rule: &Entry, other: Option<&Entry>) -> u64 {
+    let items = match (rule.map(), other.and_then(Entry::map)) {
+        (Some(map), Some(other)) => map.differences(other).count(),
+        _ => rule.maps.iter().map(SharedMap::len).sum(),
+    };
+    PARSED.item * items as u64
 }
 
-fn value_bytes(value: &Value, prefix: u64) -> u64 {
-    SLOT_BYTES
-        + match value {
-            Value::Array(items) => items.iter().map(|item| value_bytes(item, prefix)).sum(),
-            Value::Object(section) => nested_bytes(section, prefix),
-            Value::String(text) => text.len() as u64,
-            Value::Bool(_) | Value::Null | Value::Number(_) => 0,
-        }
+fn map_text_bytes(entry: &Entry) -> u64 {
+    let maps = entry.maps.iter();
+    let texts = maps.flat_map(|map| (0..map.len()).map(|position| map.text(position)));
+    texts.map(|text| PRINTED.slot + text.len() as u64).sum()
+}
+
+impl PartSizes {
+    /// Errors and differences repeat the keys around a value, whose length is `prefix`.
+    fn nested_bytes(&self, section: &Section, prefix: u64) -> u64 {
+        let members = section.iter().map(|(key, value)| {
+            let name = prefix + key.len() as u64;
+            let backends = if key == "backends" {
+                as_list(value).len() as u64
+            } else {
+                0
+            };
+            name + self.value_bytes(value, name) + backends * self.item
+        });
+        self.section + members.sum::<u64>()
+    }
+
+    fn value_bytes(&self, value: &Value, prefix: u64) -> u64 {
+        self.slot
+            + match value {
+                Value::Array(items) => items
+                    .iter()
+                    .map(|item| self.value_bytes(item, prefix))
+                    .sum(),
+                Value::Object(section) => self.nested_bytes(section, prefix),
+                Value::String(text) => text.len() as u64,
+                Value::Bool(_) | Value::Null | Value::Number(_) => 0,
+            }
+    }
 }
 
 /// Returns the memory that parsing a JSON text takes.
@@ -176,9 +355,9 @@ pub fn parsed_bytes(json: &[u8]) -> u64 {
         match byte {
             b'"' => is_in_string = !is_in_string,
             b'\\' => drop(text.next()),
-            b'{' if !is_in_string => bytes += SECTION_BYTES,
-            b'[' if !is_in_string => bytes += 3 * SLOT_BYTES,
-            b',' | b':' if !is_in_string => bytes += SLOT_BYTES,
+            b'{' if !is_in_string => bytes += PARSED.section,
+            b'[' if !is_in_string => bytes += 3 * PARSED.slot,
+            b',' | b':' if !is_in_string => bytes += PARSED.slot,
             _ => {}
         }
     }

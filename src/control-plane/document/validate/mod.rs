@@ -18,7 +18,9 @@ use weir_planner::compile::RejectedBackend;
 use self::damage::Damage;
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
-use super::{DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section, backend_address};
+use super::{
+    DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section, backend_address, changed_keys,
+};
 use crate::shards::shared_map::SharedMap;
 
 /// Maximum number of changed objects that are validated without the rest of the document. With
@@ -172,6 +174,7 @@ pub fn require_open_routes(before: &Config, after: &Config) -> Result<(), Vec<Ob
 /// The objects that differ between two documents, by the objects that `config` reads as a whole.
 #[derive(Default)]
 struct Differing<'d> {
+    overload: Option<&'d Section>,
     backends: BTreeMap<&'d str, Vec<Difference<'d>>>,
     certificates: BTreeSet<ObjectPath>,
     groups: BTreeSet<ObjectPath>,
@@ -217,6 +220,13 @@ impl<'d> Differing<'d> {
                 ObjectPath::Route { site, .. } if **site != *SITE_DEFAULTS => {
                     differing.sites.extend(path.parent());
                 }
+                ObjectPath::Settings => {
+                    let settings = &new?.value;
+                    if changed_keys(&old?.value, settings).any(|key| key != "overload") {
+                        return None;
+                    }
+                    differing.overload = Some(settings.get("overload")?.as_object()?);
+                }
                 ObjectPath::Shard(_) if stays && new.is_some() => {
                     differing.shards.insert(path.clone());
                 }
@@ -245,6 +255,13 @@ pub(super) fn changes<'d>(before: &'d Document, after: &'d Document) -> Option<O
     });
     let shards = entries_at(after, &differing.shards).into_iter();
     Some(ObjectChanges {
+        overload: differing.overload.map(|section| Object {
+            path: &"overload",
+            name: None,
+            value: Cow::Borrowed(section),
+            secrets: None,
+            parts: Vec::new(),
+        }),
         backends: backends.collect(),
         certificates: objects_at(after, &differing.certificates),
         groups: objects_at(after, &differing.groups),

@@ -53,9 +53,7 @@ pub(crate) async fn show(
     };
     let table = Arc::clone(&view.table);
     let rule = Arc::clone(name);
-    if !budget.is_unlimited() {
-        budget.take_turn().await;
-    }
+    budget.take_turn_if_limited().await;
     let bytes = object_bytes(&snapshot.document, &path);
     let progress = budget.run(move |budget| {
         budget.charge(0, bytes)?;
