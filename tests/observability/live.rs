@@ -100,6 +100,8 @@ fn status_names_a_high_share_of_errors_and_a_removed_backend_is_gone_at_once() {
     let pages = ["/metrics", "/v1/status?backends", "/v1/backends", "/v1/top"];
     let has_b1 = || pages.map(|page| proxy.admin(page).text().contains("b1\""));
     assert_eq!(has_b1(), [true; 4]);
+    let busiest = proxy.api().get("/v1/traffic/busiest").expect(200);
+    assert!(busiest["clients"][0].is_object() && busiest["backends"].is_null());
     ctl.run("backend remove app b1");
     assert_eq!([has_b1()[0], has_b1()[2], has_b1()[3]], [false; 3]);
     assert_eq!(

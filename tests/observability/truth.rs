@@ -108,7 +108,7 @@ fn assert_percentile(sorted: &[u64], share: f64, told: f64) {
     );
 }
 
-/// Computes a percentile from buckets as the dashboard and `weir top` do.
+/// Computes a percentile from the buckets in the status.
 fn of_buckets(buckets: &[u64], share: f64) -> f64 {
     let total: u64 = buckets.chunks(3).map(|bucket| bucket[2]).sum();
     let rank = (share * total as f64).ceil() as u64;

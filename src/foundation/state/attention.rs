@@ -105,7 +105,7 @@ pub enum AttentionSubject {
     /// As `GROUP/ID`.
     Backend(String),
     Shard(String),
-    /// An address, as in `/v1/top`.
+    /// An address, as in `/v1/traffic/busiest`.
     Client(String),
     Node(String),
     /// Its `since_ms`.

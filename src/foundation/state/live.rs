@@ -177,7 +177,7 @@ impl RankBy {
     }
 }
 
-/// The busiest clients, paths, hosts and backends of the last minutes.
+/// The busiest clients, paths and hosts of the last minutes.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct Busiest {
     /// Length of the time that the figures cover.
@@ -190,8 +190,9 @@ pub struct Busiest {
     /// Numbers and ids in a path are replaced by `*`.
     pub paths: Vec<RankedName>,
     pub hosts: Vec<RankedName>,
-    /// Each as `GROUP/ID`.
-    pub backends: Vec<RankedName>,
+    /// Deprecated, and only in `/v1/top`: `/v1/traffic/backends` ranks them. Each as `GROUP/ID`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backends: Option<Vec<RankedName>>,
 }
 
 /// A client, path, host or backend with its requests.

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::Word;
 
@@ -26,7 +26,7 @@ pub struct Traffic {
 }
 
 /// The traffic of listeners during some seconds.
-#[derive(Clone, Debug, Default, JsonSchema, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct TrafficSample {
     /// The end of these seconds, in milliseconds since 1970.
     pub at_ms: u64,
@@ -61,7 +61,9 @@ pub struct ListenerTraffic {
 }
 
 /// How well something serves its requests, the worst first.
-#[derive(Clone, Copy, Debug, Eq, JsonSchema, Ord, PartialEq, PartialOrd, Serialize)]
+#[derive(
+    Clone, Copy, Debug, Deserialize, Eq, JsonSchema, Ord, PartialEq, PartialOrd, Serialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum TrafficHealth {
     /// It is down, or at least half of its requests fail.
@@ -81,7 +83,7 @@ pub struct TrafficMap {
     pub links: Vec<MapLink>,
 }
 
-#[derive(Clone, Copy, Debug, Eq, Hash, JsonSchema, PartialEq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, JsonSchema, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MapKind {
     Listener,
@@ -123,7 +125,7 @@ pub struct MapLink {
 }
 
 /// The response of `/v1/traffic/LIST`: one page of sites, routes, groups or backends.
-#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct TrafficList {
     /// Responses with the same time are from the same measurement.
     pub at_ms: u64,
@@ -134,7 +136,7 @@ pub struct TrafficList {
     pub rows: Vec<TrafficRow>,
 }
 
-#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct TrafficRow {
     pub name: String,
     pub health: TrafficHealth,
@@ -148,7 +150,7 @@ pub struct TrafficRow {
     pub details: RowDetails,
 }
 
-#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq, Serialize)]
 #[serde(untagged)]
 pub enum RowDetails {
     Site {
@@ -192,7 +194,7 @@ pub enum RowDetails {
     },
 }
 
-#[derive(Clone, Debug, JsonSchema, PartialEq, Serialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct RouteTarget {
     pub kind: MapKind,
     pub name: String,

@@ -52,17 +52,6 @@ impl Buckets {
         Buckets(all)
     }
 
-    /// Reads the result of [`Buckets::flat`].
-    pub(crate) fn from_flat(numbers: &[u64]) -> Buckets {
-        let (triples, _) = numbers.as_chunks();
-        Buckets(
-            triples
-                .iter()
-                .map(|&[low, high, count]| Bucket { low, high, count })
-                .collect(),
-        )
-    }
-
     /// Combines each count with that of the same bucket in `other`.
     pub(crate) fn combine(&mut self, other: &Buckets, operation: fn(u64, u64) -> u64) {
         for theirs in &other.0 {

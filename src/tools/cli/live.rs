@@ -37,9 +37,9 @@ pub enum LiveCommand {
     /// List the requests in progress (HAProxy: show sess)
     #[command(subcommand)]
     Request(RequestCommand),
-    /// Show the busiest clients, paths, hosts or backends of the last minutes
+    /// Show the busiest clients, paths or hosts of the last minutes
     Top {
-        /// The list to show
+        /// The list to show; backend is deprecated, because weir top and weir ctl status have it
         #[arg(value_enum)]
         list: TopList,
         /// The figure to rank by; time is that of all requests together, mean finds the slowest

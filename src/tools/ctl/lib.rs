@@ -30,8 +30,8 @@ pub use top::run as top;
 use weir_base::text::without_byte_order_marks;
 use weir_cli::output::print;
 use weir_cli::{
-    BackendCommand, CertificateCommand, Ctl, CtlCommand, Exit, Explain, NodeOptions, PlanArgs,
-    ShardCommand, TrialCommand, stderr,
+    BackendCommand, CertificateCommand, Ctl, CtlCommand, Exit, Explain, LiveCommand, NodeOptions,
+    PlanArgs, ShardCommand, TopList, TrialCommand, stderr,
 };
 use weir_document::PROCESS_KEYS;
 use weir_host::config_file;
@@ -71,6 +71,9 @@ pub fn run(ctl: &Ctl) -> CtlExit {
         CtlCommand::Completion { shell } => return printed(&man::completion(*shell)),
         CtlCommand::Log(args) => return log::show(&ctl.node, args),
         CtlCommand::Trial(TrialCommand::Wait) => return trial::wait(&ctl.node),
+        CtlCommand::Live(LiveCommand::Top { list, .. }) if *list == TopList::Backend => {
+            complain("`top backend` is deprecated; use `weir top` or `weir ctl status`");
+        }
         _ => {}
     }
     let operations = match &ctl.command {

@@ -12,7 +12,7 @@ use weir_cli::{
     TrialCommand, Wait,
 };
 
-pub(super) use self::live::with_query;
+pub(super) use self::live::{BUSIEST_PATH, with_query};
 use super::client::ApiRequest;
 use super::show::ResponseFormat;
 use super::trial;

@@ -160,7 +160,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
         ),
         Kind::BreakerOpen => (
             "groups have an open circuit breaker",
-            "weir ctl top backend --by errors",
+            "weir ctl backend list",
         ),
         Kind::BackendsDown => (
             "groups have backends that are down",

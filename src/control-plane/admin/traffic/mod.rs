@@ -1,4 +1,4 @@
-//! Rates of listeners, sites, routes, groups and backends, for the dashboard.
+//! Rates of listeners, sites, routes, groups and backends, for the dashboard and `weir top`.
 //!
 //! The history of the node's traffic is in the monitor. The paths of requests are measured only on
 //! demand: at most once a second, regardless of the number of clients, and outside the control
@@ -24,6 +24,7 @@ pub(crate) use self::map::MapFocus;
 use self::measurement::CounterReading;
 pub(crate) use self::measurement::TrafficMeasurement;
 use crate::ApiContext;
+use crate::status::unix_millis;
 
 /// Least time between two readings that are kept as the beginning of a later window.
 const KEEP_EVERY: Duration = Duration::from_secs(2);
@@ -51,6 +52,13 @@ struct TrafficWatch {
     measured_at: Instant,
 }
 
+impl TrafficMeter {
+    /// Reports whether the next measurement needs new memory, instead of replacing another one.
+    pub(crate) async fn is_idle(&self) -> bool {
+        self.watch.lock().await.is_none()
+    }
+}
+
 /// Returns the current rates; none before the first table is published.
 pub(crate) async fn measure(sources: &Arc<ApiContext>) -> Option<Arc<TrafficMeasurement>> {
     let mut watch = Arc::clone(&sources.traffic.watch).lock_owned().await;
@@ -72,7 +80,8 @@ fn renewed(watch: Option<TrafficWatch>, sources: &ApiContext) -> Option<TrafficW
         Some(watch) if watch.latest.graph().is_built_from(&view) => {
             (Arc::clone(watch.latest.graph()), watch.readings)
         }
-        _ => {
+        previous => {
+            drop(previous);
             let graph = TrafficGraph::new(view, &sources.node.handle.snapshot(), health);
             let first = CounterReading::measure(&graph, monitor.now());
             std::thread::sleep(FIRST_WINDOW);

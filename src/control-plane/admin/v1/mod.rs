@@ -39,7 +39,7 @@ use weir_control::health::Heartbeat;
 use weir_control::monitor::MonitorQuery;
 use weir_state as state;
 
-use self::monitoring::{connections, monitor, requests, top, traffic};
+use self::monitoring::{busiest, connections, requests, traffic};
 use self::openapi::{ApiDescription, bodies};
 use self::shards::{conversion, handover, holds, map_entries, shard_load};
 use super::ApiContext;
@@ -109,7 +109,7 @@ endpoints! {
             returns::<state::Certificates>("Certificates, in the order of the configuration.");
         /// Get the requests of the whole cluster in the last minute, current metrics of all nodes
         /// and backends, and their history of up to an hour; any node can respond for the cluster
-        get "/v1/monitor" => monitor::show as monitor for Viewer,
+        get "/v1/monitor" => pages::monitor as monitor for Viewer,
             query::<MonitorQuery>(),
             returns::<state::History>(
                 "Nodes ordered by name, and the first 1,000 backends ordered by group and id."
@@ -136,14 +136,20 @@ endpoints! {
             query::<requests::RejectionParams>(),
             returns::<state::RejectedMessages>("The messages, the newest first.");
         /// List the busiest clients, paths, hosts and backends of this node
-        get "/v1/top" => top::show as top for Viewer,
-            query::<top::TopParams>(),
+        ///
+        /// Deprecated: use /v1/traffic/busiest and /v1/traffic/backends.
+        get "/v1/top" => busiest::show as top for Viewer,
+            query::<busiest::TopParams>(), deprecated(),
             returns::<state::Busiest>("Four lists, the highest figure first.");
         /// Get the rates of this node in the last seconds, and a map of its traffic from listeners
         /// to backends
         get "/v1/traffic" => traffic::show as traffic for Viewer,
             query::<traffic::FocusParams>(), errors(&[404, 503]),
             returns::<state::Traffic>("The totals, the listeners and the map.");
+        /// List the busiest clients, paths and hosts of this node in the last minutes
+        get "/v1/traffic/busiest" => busiest::show as traffic_busiest for Viewer,
+            query::<busiest::TopParams>(),
+            returns::<state::Busiest>("Three lists, the highest figure first.");
         /// Get the requests, errors and latencies of this node for up to an hour
         get "/v1/traffic/history" => traffic::history as traffic_history for Viewer,
             query::<traffic::HistoryParams>(),

@@ -4,8 +4,7 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::{Arc, LazyLock};
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use axum::http::{StatusCode, header};
 use axum::response::Response;
 use schemars::JsonSchema;
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use weir_base::epoch::Epoch;
 use weir_config::AdminRole;
 use weir_control::interfaces::export::from_document;
+use weir_control::monitor::MonitorQuery;
 use weir_document::footprint::export_bytes;
 use weir_document::hide_past_values;
 use weir_state::Status;
@@ -39,6 +39,13 @@ pub(super) async fn status(
         disguise_hashes(&mut status);
     }
     json(&status)
+}
+
+pub(super) async fn monitor(
+    State(sources): State<Arc<ApiContext>>,
+    QueryParams(query): QueryParams<MonitorQuery>,
+) -> Response {
+    json(&sources.node.monitor.page(&query, sources.system()))
 }
 
 /// Hashes the hashes of configurations again, with a key of this process. They cover the secrets,
@@ -100,12 +107,8 @@ pub(super) async fn export(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
     Extension(budget): Extension<Budget>,
-    wanted: Result<Query<Wanted>, QueryRejection>,
+    QueryParams(wanted): QueryParams<Wanted>,
 ) -> Response {
-    let wanted = match wanted {
-        Ok(Query(wanted)) => wanted,
-        Err(error) => return problem(StatusCode::BAD_REQUEST, &error.body_text()),
-    };
     if wanted.secrets
         && let Some(rejection) = user.rejection(AdminRole::Admin)
     {

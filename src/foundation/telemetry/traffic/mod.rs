@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use strum::VariantArray;
 use weir_base::fault::Fault;
-use weir_state::{Listener, PartOfTime, Profile, TrafficHealth, TrafficSample, Word};
+use weir_state::{PartOfTime, Profile, TrafficHealth, TrafficSample, Word};
 
 use self::counts::CLIENT_BUCKETS;
 pub use self::counts::{ClientBucket, OutcomeCounts};
@@ -46,8 +46,6 @@ pub struct Rates {
     pub span: Duration,
     outcomes: [u64; OutcomeKind::VARIANTS.len()],
     clients: [BucketRequests; CLIENT_BUCKETS],
-    /// Requests by the status sent to the client.
-    pub statuses: BTreeMap<u16, u64>,
     pub faults: BTreeMap<Word, u64>,
     /// New connections.
     pub accepted: u64,
@@ -101,22 +99,19 @@ impl Reading {
 
     #[must_use]
     pub fn from_listener(stats: &PerWorker<ListenerStats>, at: Duration) -> Reading {
-        let mut totals = Rates::from_counters(stats.totals());
-        totals.latency = Buckets::from_histograms(stats.iter().map(|worker| &worker.head_latency));
+        let listener = stats.totals();
+        let mut totals = Rates {
+            faults: listener.faults,
+            accepted: listener.connections_total,
+            connections: listener.connections,
+            bytes_received: listener.bytes_received,
+            bytes_sent: listener.bytes_sent,
+            latency: Buckets::from_histograms(stats.iter().map(|worker| &worker.head_latency)),
+            ..Rates::default()
+        };
         for worker in stats.iter() {
             worker.outcomes.add_to(&mut totals);
             totals.micros.whole += worker.latency.sum_micros();
-        }
-        Reading { at, totals }
-    }
-
-    /// Reads a listener in a response of the admin API, which has no counts by client.
-    #[must_use]
-    pub fn from_status(listener: &Listener, at: Duration) -> Reading {
-        let mut totals = Rates::from_counters(listener.clone());
-        totals.latency = Buckets::from_flat(&listener.response_buckets);
-        for (total, kind) in totals.outcomes.iter_mut().zip(OutcomeKind::VARIANTS) {
-            *total = listener.outcomes.get(kind.name()).copied().unwrap_or(0);
         }
         Reading { at, totals }
     }
@@ -158,18 +153,6 @@ impl Reading {
 }
 
 impl Rates {
-    fn from_counters(listener: Listener) -> Rates {
-        Rates {
-            statuses: listener.requests,
-            faults: listener.faults,
-            accepted: listener.connections_total,
-            connections: listener.connections,
-            bytes_received: listener.bytes_received,
-            bytes_sent: listener.bytes_sent,
-            ..Rates::default()
-        }
-    }
-
     /// Returns the number of requests that have ended in this way.
     #[must_use]
     pub fn count(&self, kind: OutcomeKind) -> u64 {
@@ -201,17 +184,6 @@ impl Rates {
         let mut volume = self.ended();
         volume += RequestVolume::new(0, self.hanging());
         volume
-    }
-
-    /// See [`RequestVolume::availability`].
-    #[must_use]
-    pub fn availability(&self) -> Option<f64> {
-        self.volume().availability()
-    }
-
-    #[must_use]
-    pub fn health(&self) -> TrafficHealth {
-        self.volume().health()
     }
 
     /// Converts a count to a rate.
@@ -310,8 +282,10 @@ impl Rates {
             apply(&mut own.available, theirs.available);
             apply(&mut own.unserved, theirs.unserved);
         }
-        combine_counts(&mut self.statuses, &other.statuses, operation);
-        combine_counts(&mut self.faults, &other.faults, operation);
+        for (fault, theirs) in &other.faults {
+            apply(self.faults.entry(fault.clone()).or_default(), *theirs);
+        }
+        self.faults.retain(|_, count| *count > 0);
         apply(&mut self.accepted, other.accepted);
         apply(&mut self.bytes_received, other.bytes_received);
         apply(&mut self.bytes_sent, other.bytes_sent);
@@ -410,16 +384,4 @@ impl AddAssign for RequestVolume {
 #[must_use]
 pub fn per_second(count: f64, seconds: f64) -> f64 {
     (1e3 * count / seconds.max(1e-3)).round() / 1e3
-}
-
-fn combine_counts<K: Clone + Ord>(
-    own: &mut BTreeMap<K, u64>,
-    other: &BTreeMap<K, u64>,
-    operation: fn(u64, u64) -> u64,
-) {
-    for (key, theirs) in other {
-        let count = own.entry(key.clone()).or_default();
-        *count = operation(*count, *theirs);
-    }
-    own.retain(|_, count| *count > 0);
 }

@@ -102,7 +102,7 @@ fn sample_and_profile_have_only_the_requests_between_two_readings() {
         .map(|(now, before)| now.since(before))
         .sum();
 
-    assert_eq!(rates.availability(), Some(0.96));
+    assert_eq!(rates.volume().availability(), Some(0.96));
     let sample = rates.to_sample(0);
     assert_eq!(
         [sample.requests, sample.client_errors, sample.failures],

@@ -11,6 +11,9 @@ use super::{RequestParts, encoded, read};
 use crate::show::ResponseFormat;
 use crate::show::live::LiveFormat;
 
+/// The deprecated form of `/v1/traffic/busiest`, because weir 0.10 has only that.
+pub(crate) const BUSIEST_PATH: &str = "/v1/top";
+
 pub(super) fn build_request(command: &LiveCommand) -> RequestParts {
     let get = |path, query, format| read(&with_query(path, &query), ResponseFormat::Live(format));
     match command {
@@ -55,7 +58,7 @@ pub(super) fn build_request(command: &LiveCommand) -> RequestParts {
             lines,
         } => {
             let query = json!({"by": by, "minutes": minutes, "limit": lines});
-            get("/v1/top", query, LiveFormat::Top(*list))
+            get(BUSIEST_PATH, query, LiveFormat::Top(*list))
         }
     }
 }

@@ -128,10 +128,10 @@ pub(crate) fn request_counts(list: &RequestList) -> String {
 /// Returns the heads of a list of the busiest, and its rows.
 pub(crate) fn ranking(top: &Busiest, list: TopList) -> ([&'static str; 8], Vec<[String; 8]>) {
     let (name, rows) = match list {
-        TopList::Client => ("CLIENT", &top.clients),
-        TopList::Path => ("PATH", &top.paths),
-        TopList::Host => ("HOST", &top.hosts),
-        TopList::Backend => ("BACKEND", &top.backends),
+        TopList::Client => ("CLIENT", &top.clients[..]),
+        TopList::Path => ("PATH", &top.paths[..]),
+        TopList::Host => ("HOST", &top.hosts[..]),
+        TopList::Backend => ("BACKEND", top.backends.as_deref().unwrap_or_default()),
     };
     let heads = [
         name,

@@ -1,14 +1,14 @@
 //! `weir top`: shows the current activity of a node in a terminal.
 //!
-//! It fetches the same totals as the dashboard (`/v1/status`) once per interval, and shows the
-//! difference of two responses. Requests are sent by a separate thread, so that a node that does
-//! not respond does not block the keyboard.
+//! The rates are those of `/v1/traffic`, as in the dashboard, and the node sorts the lists.
+//! Requests are sent by a separate thread, so that a node that does not respond does not block the
+//! keyboard.
 
 mod draw;
-mod live;
-mod rates;
+mod panels;
 mod screen;
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TryRecvError, sync_channel};
 use std::thread;
@@ -17,15 +17,15 @@ use std::time::Duration;
 use axum::http::Method;
 use ratatui::DefaultTerminal;
 use ratatui::crossterm::event::{self, Event, KeyEventKind};
+use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weir_cli::{NodeOptions, Top};
-use weir_state::Status;
+use weir_state::TrafficSample;
 
-use self::live::{CloseOrder, LiveLists, LiveQueries};
-use self::screen::{After, Screen};
+use self::panels::{CloseOrder, Panel};
+use self::screen::{After, NodeOverview, Screen};
 use super::client::{ApiReply, ApiRequest, ask};
-use super::request::with_query;
 use super::show::live::closed;
 use super::show::rejection;
 use super::{CtlExit, complain, failed};
@@ -35,8 +35,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// A result of the polling thread.
 enum Polled {
-    Status(Result<Box<Status>, String>),
-    Live(Result<Box<LiveLists>, String>),
+    Overview(Box<Result<NodeOverview, String>>),
+    List(Panel, Result<Value, String>),
     /// The result of closing connections, in words.
     Closed(String),
 }
@@ -44,8 +44,8 @@ enum Polled {
 /// An order for the polling thread.
 enum PollOrder {
     Close(CloseOrder),
-    /// Use these queries from now on.
-    Query(LiveQueries),
+    /// Fetch the list of this panel from now on, if it has a target.
+    Query(Panel, Option<String>),
 }
 
 /// Shows a node until the user quits.
@@ -64,9 +64,9 @@ pub fn run(top: &Top) -> CtlExit {
         }
     };
     let interval = Duration::from_millis(u64::from(top.interval_ms));
-    let mut screen = Screen::new();
+    let mut screen = Screen::default();
     screen.take(Ok(first));
-    let (responses, orders) = start_polling(top.node.clone(), interval, screen.queries());
+    let (responses, orders) = start_polling(top.node.clone(), interval);
     let mut terminal = ratatui::init();
     let shown = show(&mut terminal, &mut screen, &responses, &orders);
     ratatui::restore();
@@ -81,43 +81,40 @@ pub fn run(top: &Top) -> CtlExit {
 fn start_polling(
     node: NodeOptions,
     interval: Duration,
-    mut queries: LiveQueries,
 ) -> (Receiver<Polled>, SyncSender<PollOrder>) {
     let (sender, responses) = sync_channel(2);
     let (orders, ordered) = sync_channel(16);
     thread::spawn(move || {
-        while sender
-            .send(Polled::Live(fetch_live(&node, &queries)))
-            .is_ok()
-        {
-            let polled = match ordered.recv_timeout(interval) {
+        let mut query = None;
+        loop {
+            match ordered.recv_timeout(interval) {
                 Err(RecvTimeoutError::Disconnected) => return,
-                Err(RecvTimeoutError::Timeout) => Polled::Status(fetch(&node).map(Box::new)),
-                Ok(PollOrder::Query(next)) => {
-                    queries = next;
-                    continue;
+                Err(RecvTimeoutError::Timeout) => {
+                    let _ = sender.send(Polled::Overview(Box::new(fetch(&node))));
                 }
+                Ok(PollOrder::Query(panel, target)) => query = Some(panel).zip(target),
                 Ok(PollOrder::Close(order)) => {
                     let result = call(&node, "/v1/connections/close", Some(order.conditions));
-                    Polled::Closed(result.map_or_else(|error| error, |response| closed(&response)))
+                    let note = result.map_or_else(|error| error, |response| closed(&response));
+                    let _ = sender.send(Polled::Closed(note));
                 }
-            };
-            let _ = sender.send(polled);
+            }
+            if let Some((panel, target)) = &query {
+                let _ = sender.send(Polled::List(*panel, call(&node, target, None)));
+            }
         }
     });
     (responses, orders)
 }
 
-/// Fetches the status once.
-fn fetch(node: &NodeOptions) -> Result<Status, String> {
-    call(node, "/v1/status?backends", None)
-}
-
-fn fetch_live(node: &NodeOptions, queries: &LiveQueries) -> Result<Box<LiveLists>, String> {
-    Ok(Box::new(LiveLists {
-        requests: call(node, &with_query("/v1/requests", &queries.requests), None)?,
-        busiest: call(node, &with_query("/v1/top", &queries.busiest), None)?,
-    }))
+fn fetch(node: &NodeOptions) -> Result<NodeOverview, String> {
+    let status = call(node, "/v1/status", None)?;
+    // A node that is short of memory may have no rates. The panel of backends then shows why.
+    let traffic: Value = call(node, "/v1/traffic", None).unwrap_or_default();
+    Ok(NodeOverview {
+        status,
+        traffic: TrafficSample::deserialize(&traffic["total"]).ok(),
+    })
 }
 
 /// Sends a GET request, or a POST if there is a body.
@@ -139,11 +136,14 @@ fn call<T: DeserializeOwned>(
     };
     let ApiReply { done, status, body } = ask(node, &request).map_err(|error| error.to_string())?;
     if done {
-        T::deserialize(body)
-            .map_err(|error| format!("the node runs another version of weir: {error}"))
+        T::deserialize(body).map_err(other_version)
     } else {
         Err(rejection(status, &body))
     }
+}
+
+fn other_version(error: impl Display) -> String {
+    format!("the node runs another version of weir: {error}")
 }
 
 fn show(
@@ -152,13 +152,17 @@ fn show(
     responses: &Receiver<Polled>,
     orders: &SyncSender<PollOrder>,
 ) -> io::Result<()> {
-    let mut queries = screen.queries();
+    let mut ordered = None;
     loop {
         terminal.draw(|frame| draw::all(frame, screen))?;
-        if queries != screen.queries()
-            && orders.try_send(PollOrder::Query(screen.queries())).is_ok()
+        let target = panels::query(screen);
+        let query = Some((screen.panel, target.clone()));
+        if query != ordered
+            && orders
+                .try_send(PollOrder::Query(screen.panel, target))
+                .is_ok()
         {
-            queries = screen.queries();
+            ordered = query;
         }
         let mut is_new = false;
         while !is_new {
@@ -179,8 +183,8 @@ fn show(
                 }
             }
             match responses.try_recv() {
-                Ok(Polled::Status(status)) => screen.take(status.map(|status| *status)),
-                Ok(Polled::Live(lists)) => screen.take_live(lists.map(|lists| *lists)),
+                Ok(Polled::Overview(overview)) => screen.take(*overview),
+                Ok(Polled::List(panel, list)) => screen.take_list(panel, list),
                 Ok(Polled::Closed(note)) => screen.note = Some(note),
                 Err(TryRecvError::Empty) => continue,
                 Err(TryRecvError::Disconnected) => {

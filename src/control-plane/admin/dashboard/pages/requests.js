@@ -1,4 +1,4 @@
-// The requests in progress, and the busiest clients, paths, hosts and backends.
+// The requests in progress, and the busiest clients, paths and hosts.
 
 import { query } from "../address.js";
 import { ask } from "../api.js";
@@ -31,7 +31,7 @@ const PHASES = [
   "download",
   "tunnel",
 ];
-const RANKINGS = { clients: "Client", paths: "Path", hosts: "Host", backends: "Backend" };
+const RANKINGS = { clients: "Client", paths: "Path", hosts: "Host" };
 
 /**
  * The field of the sums and the format of each figure. A mean has no total, so its share is that of
@@ -122,7 +122,7 @@ export class Requests {
       error.status === 400 ? { items: [], phases: {}, error } : Promise.reject(error);
     return Promise.all([
       ask("GET", `/v1/requests?${query({ ...conditions, limit: ROWS })}`).catch(rejected),
-      ask("GET", `/v1/top?${query({ ...this.ranking.values(), limit: ROWS })}`),
+      ask("GET", `/v1/traffic/busiest?${query({ ...this.ranking.values(), limit: ROWS })}`),
     ]);
   }
 
@@ -206,10 +206,7 @@ export class Requests {
       uncounted[field] > 0 &&
         el("small", { class: "quiet" }, ` up to ${format(uncounted[field])} more`),
     ];
-    const close = {
-      clients: ({ name }) => [`Close all connections of ${name}?`, { client: name }],
-      backends: ({ name }) => [`Close all connections that ${name} serves?`, { backend: name }],
-    }[list];
+    const close = ({ name }) => [`Close all connections of ${name}?`, { client: name }];
     return [
       { title: RANKINGS[list], kind: "wide", show: named },
       {
@@ -232,7 +229,7 @@ export class Requests {
         kind: "number rare",
         show: (row) => time(row.counted.micros / row.counted.requests),
       },
-      ...(close ? [this.closeColumn(close)] : []),
+      ...(list === "clients" ? [this.closeColumn(close)] : []),
     ];
   }
 

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use weir_document::footprint::Footprint;
 
 use crate::ApiContext;
 use crate::budget::Budget;
@@ -85,6 +86,16 @@ async fn respond(
     budget: &Budget,
     make: impl FnOnce(&TrafficMeasurement) -> Response + Send + 'static,
 ) -> Response {
+    if !budget.is_unlimited() && sources.traffic.is_idle().await {
+        budget.take_turn().await;
+        let snapshot = sources.node.handle.snapshot();
+        let charging = budget.run(move |budget| {
+            budget.charge(0, Footprint::new(&snapshot.document).table_bytes() / 2)
+        });
+        if let Err(over) = charging.await.flatten() {
+            return over.into();
+        }
+    }
     let response = match measure(sources).await {
         Some(measured) => budget.run(move |_| make(&measured)).await.ok(),
         None => None,

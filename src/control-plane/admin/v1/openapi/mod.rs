@@ -239,6 +239,11 @@ impl EndpointDescription<'_> {
             .errors(&[409, 422, 503, 504])
     }
 
+    pub(super) fn deprecated(self) -> Self {
+        self.operation["deprecated"] = true.into();
+        self
+    }
+
     pub(super) fn conditions(self) -> Self {
         self.shared(&["IfMatch", "IfNoneMatch"]).errors(&[412])
     }

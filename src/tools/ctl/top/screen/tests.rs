@@ -2,36 +2,31 @@
 
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
+use serde_json::json;
 use weir_state::{
-    AttentionKind, Backend, Epoch, EpochOfNode, Group, HealthEvent, Latency, Listener, Member,
-    Node, OwnedKeys, RequestInProgress, RequestPhase, Severity, Shard, SystemTraffic,
-    TrafficPercentiles, Transition, Worker,
+    AttentionItem, AttentionKind, Epoch, EpochOfNode, HealthEvent, Member, Node, OwnedKeys,
+    RequestInProgress, RequestList, RequestPhase, Severity, Shard, SystemTraffic,
+    TrafficPercentiles, Transition,
 };
 
 use super::super::draw;
 use super::*;
 
-fn backend(slot: u32, id: &str, status: &'static str, served: u64) -> Backend {
-    Backend {
-        group: "app".to_owned(),
-        id: id.to_owned(),
-        slot: Some(slot),
-        state: "ready".into(),
-        weight: slot as u16 + 1,
-        status: status.into(),
-        reason: "refused".to_owned(),
-        since_ms: 1_000_000 - 90_000,
-        in_flight: slot,
-        connections: 4,
-        requests: [(200, served)].into(),
-        response_ms: Latency {
-            count: served,
-            mean: 1.5,
-            ..Latency::default()
-        },
-        backup: id == "three",
-        ..Backend::default()
-    }
+/// Returns a response of `/v1/traffic/backends`.
+fn backends() -> Value {
+    let row = |id: &str, health: &str, note: Option<&str>| {
+        json!({
+            "name": format!("app/{id}"), "health": health, "note": note, "requests": 30.0,
+            "failures": 0.0, "group": "app", "id": id, "address": "10.0.0.1:80", "state": "ready",
+            "configured": true, "weight": 1, "backup": id == "three", "reason": "refused",
+            "since_ms": 910_000, "errors": 0.0, "in_flight": 2, "mean_ms": 1.5,
+        })
+    };
+    let rows = [
+        row("10.0.0.1:8000", "failing", Some("down")),
+        row("three", "good", None),
+    ];
+    json!({"at_ms": 1_000_000, "found": 500, "offset": 0, "rows": rows})
 }
 
 fn system() -> SystemTraffic {
@@ -56,10 +51,8 @@ fn system() -> SystemTraffic {
     }
 }
 
-/// Returns a response `second` seconds after the first, in which each backend serves `per_second`
-/// requests per second.
-fn response(second: u64, per_second: [u64; 3]) -> Status {
-    let total: u64 = per_second.iter().sum::<u64>() * second;
+/// Returns the responses `second` seconds after the first.
+fn response(second: u64) -> NodeOverview {
     let worker = |worker, requests| Worker {
         worker,
         state: weir_state::WorkerStatus::Running,
@@ -84,11 +77,12 @@ fn response(second: u64, per_second: [u64; 3]) -> Status {
         name: name.map(str::to_owned),
         share,
     };
-    Status {
+    let status = Status {
         at_ms: 1_000_000 + 1000 * second,
         node: Node {
             name: "edge-1".to_owned(),
             version: "0.1.0".to_owned(),
+            pid: 812,
             uptime_ms: 60_000 + 1000 * second,
             phase: weir_state::LifecyclePhase::Serving,
             cpu_seconds: 0.25 * second as f64,
@@ -99,39 +93,19 @@ fn response(second: u64, per_second: [u64; 3]) -> Status {
             published: 7,
             ..Epoch::default()
         },
-        workers: vec![worker(0, total), worker(1, 0)],
+        workers: vec![worker(0, 40 * second), worker(1, 0)],
         cluster: vec![
             member("edge-1", "alive", Some(7)),
             member("edge-2", "alive", Some(6)),
             member("edge-3", "suspect", None),
         ],
         system: system(),
-        listeners: vec![Listener {
-            name: "web".to_owned(),
-            connections: 12,
-            bytes_sent: 2048 * second,
-            requests: [(200, total), (503, 2 * second)].into(),
-            faults: [("queue_full".into(), 3 * second)].into(),
-            outcomes: [("abandoned".into(), 4 * second)].into(),
-            response_buckets: vec![1500, 1500, total],
-            ..Listener::default()
-        }],
         shards: vec![Shard {
             name: "by-tenant".to_owned(),
             function: "map".into(),
             groups: vec![owned(Some("app"), 0.75), owned(None, 0.25)],
             ..Shard::default()
         }],
-        groups: vec![Group {
-            name: "app".to_owned(),
-            policy: Some("round_robin".into()),
-            ..Group::default()
-        }],
-        backends: vec![
-            backend(0, "one", "up", per_second[0] * second),
-            backend(1, "two", "down", per_second[1] * second),
-            backend(2, "three", "up", per_second[2] * second),
-        ],
         events: vec![HealthEvent {
             group: "app".to_owned(),
             id: "two".to_owned(),
@@ -144,13 +118,28 @@ fn response(second: u64, per_second: [u64; 3]) -> Status {
             },
         }],
         ..Status::default()
+    };
+    let traffic = TrafficSample {
+        requests: 42.0,
+        client_errors: 2.0,
+        failures: 4.0,
+        errors: [("queue_full".into(), 3.0)].into(),
+        connections: 12,
+        bytes_sent: 2048.0,
+        p50_ms: Some(1.5),
+        ..TrafficSample::default()
+    };
+    NodeOverview {
+        status,
+        traffic: Some(traffic),
     }
 }
 
 fn screen() -> Screen {
-    let mut screen = Screen::new();
-    screen.take(Ok(response(1, [10, 0, 30])));
-    screen.take(Ok(response(2, [10, 0, 30])));
+    let mut screen = Screen::default();
+    screen.take(Ok(response(1)));
+    screen.take(Ok(response(2)));
+    screen.take_list(Panel::Backends, Ok(backends()));
     screen
 }
 
@@ -178,16 +167,12 @@ fn press(screen: &mut Screen, keys: &str) {
     }
 }
 
-/// Returns the first word of each line below the header of the panel.
-fn names(screen: &mut Screen) -> Vec<String> {
-    let lines = seen(screen);
-    let rows = lines[9..23].iter().filter(|line| !line.is_empty());
-    rows.map(|line| line.split_whitespace().nth(1).unwrap_or("").to_owned())
-        .collect()
+fn words(line: &str) -> String {
+    line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn rates_are_the_difference_of_two_responses() {
+fn figures_of_the_node_are_above_the_panel() {
     let lines = seen(&mut screen());
     assert!(
         lines[0].contains("edge-1  weir 0.1.0  serving  up 1min  epoch 7 on every worker  live")
@@ -198,16 +183,7 @@ fn rates_are_the_difference_of_two_responses() {
         lines[1]
     );
     assert!(lines[1].contains("connections 12"), "{}", lines[1]);
-    assert!(
-        lines[2].contains("2xx 40/s") && lines[2].contains("5xx 2/s"),
-        "{}",
-        lines[2]
-    );
-    assert!(
-        lines[2].contains("unserved 4/s  queue_full 3/s"),
-        "{}",
-        lines[2]
-    );
+    assert_eq!(lines[2], "client errors 2/s  unserved 4/s  queue_full 3/s");
     let third = "out 2.00 KiB/s   0.25 CPUs  50.0 MiB   imbalance 2.00   nodes 2 of 3, 1 behind";
     assert!(lines[3].contains(third), "{}", lines[3]);
     assert!(
@@ -220,58 +196,24 @@ fn rates_are_the_difference_of_two_responses() {
 }
 
 #[test]
-fn backends_are_sorted_by_the_chosen_column_in_both_directions() {
-    let mut screen = screen();
-    assert_eq!(
-        names(&mut screen),
-        ["two", "three", "one"],
-        "those in trouble first, then those with most requests"
-    );
-    press(&mut screen, "r");
-    assert_eq!(names(&mut screen), ["two", "one", "three"]);
-    press(&mut screen, "r<<");
-    assert_eq!(screen.sort, Sort::State);
-    assert_eq!(
-        names(&mut screen),
-        ["two", "one", "three"],
-        "those that are down first"
-    );
-    press(&mut screen, "<");
-    assert_eq!(names(&mut screen), ["one", "three", "two"]);
-    let lines = seen(&mut screen);
-    assert!(lines[8].contains("backend v"), "{}", lines[8]);
-    let row = lines.iter().find(|line| line.contains("two")).unwrap();
-    for word in ["down", "1min", "refused"] {
-        assert!(row.contains(word), "{row}");
-    }
-    let row = lines.iter().find(|line| line.contains("three")).unwrap();
-    assert!(row.ends_with("backup"), "{row}");
-}
-
-#[test]
-fn names_and_reasons_fit_into_80_columns() {
+fn backends_fit_into_80_columns() {
     let lines = seen_at(&mut screen(), 80);
-    assert!(lines[8].contains("req/s v"), "{lines:#?}");
-    assert!(
-        lines[9].ends_with("refused") && lines[10].contains(" three "),
-        "{lines:#?}"
-    );
+    assert!(lines[8].contains("state v"), "{lines:#?}");
+    assert!(words(&lines[9]).starts_with("app/10.0.0.1:8000 down 1 30 2 0 1.50ms refused"));
+    assert!(lines[10].ends_with("backup"), "{lines:#?}");
+    assert_eq!(lines[22], "2 of 500");
 }
 
 #[test]
-fn filter_selects_backends_until_escape_clears_it() {
+fn node_sorts_and_filters_the_backends() {
     let mut screen = screen();
-    press(&mut screen, "/TWO\n");
-    assert_eq!(names(&mut screen), ["two"]);
-    assert!(seen(&mut screen)[7].contains("filter: TWO"));
-    press(&mut screen, "/q");
-    assert_eq!(
-        names(&mut screen),
-        Vec::<String>::new(),
-        "q is a letter while typing"
-    );
+    press(&mut screen, ">r/q\n");
+    assert!(seen(&mut screen)[7].contains("filter: q"));
+    let target = "/v1/traffic/backends?find=q&limit=200&reverse=true&sort=requests";
+    assert_eq!(panels::query(&screen).unwrap(), target);
+    press(&mut screen, "/");
     screen.press(KeyEvent::from(KeyCode::Esc));
-    assert_eq!(names(&mut screen).len(), 3);
+    assert_eq!(screen.find, "");
     assert_eq!(
         screen.press(KeyEvent::from(KeyCode::Char('q'))),
         After::Leave
@@ -282,19 +224,23 @@ fn filter_selects_backends_until_escape_clears_it() {
 fn every_panel_has_its_rows() {
     let mut screen = screen();
     press(&mut screen, "\t\t\t\t\t");
-    for wanted in [
-        vec!["app", "round_robin", "2 of 3", "40"],
-        vec!["0", "running", "7", "40", "5", "2.50"],
-        vec!["by-tenant", "map", "app", "75.00 %"],
-        vec!["1min", "app", "two", "up -> down", "check", "refused"],
+    screen.take_list(Panel::Backends, Ok(backends()));
+    assert_eq!(seen(&mut screen)[9], "", "the list of another panel");
+    let group = json!({
+        "name": "app", "health": "good", "requests": 40.0, "failures": 0.0, "policy": "maglev",
+        "backends": 3, "backends_up": 2, "waiting": 0, "in_flight": 5,
+    });
+    let list = json!({"at_ms": 0, "found": 1, "offset": 0, "rows": [group]});
+    screen.take_list(Panel::Groups, Ok(list));
+    for row in [
+        "app maglev 2 of 3 40 5 0 -",
+        "0 running 7 40 5 2.50 0",
+        "by-tenant map app 75.00 %",
+        "1min app/two up -> down check refused",
     ] {
+        assert_eq!(words(&seen(&mut screen)[9]), row);
         press(&mut screen, "\t");
-        let line = &seen(&mut screen)[9];
-        for word in wanted {
-            assert!(line.contains(word), "{word}: {line}");
-        }
     }
-    press(&mut screen, "\t");
     assert_eq!(screen.panel, Panel::Backends);
 }
 
@@ -303,38 +249,31 @@ fn unreachable_node_is_reported_and_its_last_rates_stay() {
     let mut screen = screen();
     screen.take(Err("127.0.0.1:1: connection refused\n".into()));
     let lines = seen(&mut screen);
-    assert!(
-        lines[0].contains("UNREACHABLE: 127.0.0.1:1: connection refused"),
-        "{}",
-        lines[0]
-    );
+    assert!(lines[0].ends_with("UNREACHABLE: 127.0.0.1:1: connection refused"));
     assert!(lines[1].contains("requests 42/s"));
-    screen.take(Ok(response(4, [10, 0, 30])));
-    assert!(
-        seen(&mut screen)[1].contains("requests 42/s"),
-        "the mean of two seconds"
-    );
 }
 
 #[test]
-fn paused_screen_does_not_change_and_a_restarted_node_has_no_rates() {
+fn paused_screen_does_not_change_and_a_new_process_starts_new_totals() {
     let mut screen = screen();
+    let mut restarted = response(9);
+    restarted.status.node.pid += 1;
     press(&mut screen, " ");
-    screen.take(Ok(response(3, [500, 0, 0])));
+    screen.take(Ok(NodeOverview::default()));
     assert!(seen(&mut screen)[1].contains("requests 42/s"));
     press(&mut screen, " ");
-    screen.take(Ok(response(0, [1, 0, 0])));
-    assert!(seen(&mut screen)[1].contains("waiting for the second response"));
+    screen.take(Ok(restarted));
+    assert!(seen(&mut screen)[3].contains("0.00 CPUs"));
 }
 
 #[test]
-fn scrolling_stops_at_the_last_row() {
+fn selection_stops_at_the_last_row() {
     let mut screen = screen();
-    for _ in 0..9 {
-        screen.press(KeyEvent::from(KeyCode::PageDown));
-    }
-    assert_eq!(names(&mut screen).len(), 3);
-    assert_eq!(screen.top, 0);
+    screen.press(KeyEvent::from(KeyCode::PageDown));
+    seen(&mut screen);
+    press(&mut screen, "x");
+    let conditions = screen.closing.unwrap().conditions;
+    assert_eq!(conditions, json!({"backend": "app/three"}));
 }
 
 #[test]
@@ -352,10 +291,11 @@ fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
         backend: Some("two".to_owned()),
         retries: 1,
     };
-    let mut lists = LiveLists::default();
-    lists.requests.items = vec![request("0-1-0", "/a"), request("0-2-0", "/b")];
+    let list = RequestList {
+        items: vec![request("0-1-0", "/a"), request("0-2-0", "/b")],
+        ..RequestList::default()
+    };
     let mut screen = screen();
-    screen.take_live(Ok(lists));
     let item = AttentionItem {
         severity: Severity::Warning,
         kind: AttentionKind::RequestsHang,
@@ -364,9 +304,9 @@ fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
         subject: None,
         count: 1,
     };
-    screen.now.as_mut().unwrap().attention = vec![item.clone(); 20];
+    screen.now.status.attention = vec![item.clone(); 20];
     assert_eq!(seen(&mut screen)[8], " ! and 13 more: weir ctl status");
-    screen.now.as_mut().unwrap().attention = vec![item];
+    screen.now.status.attention = vec![item];
     let line = " ! backend app/two hangs  next: weir ctl request list";
     assert_eq!(seen(&mut screen)[1], line);
     assert_eq!(
@@ -374,13 +314,10 @@ fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
         "   next: weir ctl request list"
     );
     press(&mut screen, "\t/phase=wait shop/b\n");
-    assert_eq!(screen.queries().requests["phase"], "wait");
-    let words = seen(&mut screen)[10]
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ");
+    assert!(panels::query(&screen).unwrap().ends_with("&phase=wait"));
+    screen.take_list(Panel::Requests, Ok(json!(list)));
     assert_eq!(
-        words,
+        words(&seen(&mut screen)[10]),
         "0-2-0 12.0s wait 192.0.2.1:4711 web app/two 1 GET shop/b"
     );
     press(&mut screen, "xnyx");
@@ -389,5 +326,5 @@ fn hanging_request_is_seen_first_and_closed_only_after_a_yes() {
     };
     assert_eq!(order.conditions["id"], "0-2-0");
     press(&mut screen, "\t<");
-    assert_eq!(screen.queries().busiest["by"], "mean");
+    assert!(panels::query(&screen).unwrap().contains("by=mean"));
 }

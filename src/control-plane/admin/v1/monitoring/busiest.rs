@@ -1,13 +1,14 @@
-//! `/v1/top`: the busiest clients, paths, hosts and backends of this node in the last minutes.
+//! `/v1/traffic/busiest`: the busiest clients, paths and hosts of this node in the last minutes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::http::Uri;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use weir_balance::table::{Backend, Table};
+use weir_balance::table::Table;
 use weir_state::{Busiest, RankBy};
 use weir_telemetry::top::{MINUTES_MAX, SketchSummary, TopKind, backend_key};
 
@@ -35,6 +36,7 @@ pub(crate) struct TopParams {
 
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
+    uri: Uri,
     QueryParams(params): QueryParams<TopParams>,
 ) -> Response {
     let minutes = params.minutes.unwrap_or(1);
@@ -42,7 +44,6 @@ pub(crate) async fn show(
         return bad_request(&format!("minutes: from 1 to {MINUTES_MAX}"));
     }
     recent::collect(&sources).await;
-    let table = sources.table();
     let summary = |kind| sources.recent.summary(kind, minutes);
     let ranked = |summary: &SketchSummary, name_of: &dyn Fn(&[u8]) -> Option<String>| {
         let mut rows = summary.ranked(params.by, params.limit.unwrap_or(ROWS), name_of);
@@ -51,7 +52,10 @@ pub(crate) async fn show(
     };
 
     let clients = summary(TopKind::Client);
-    let backends = backends_by_key(&table);
+    let backends = (uri.path() == "/v1/top").then(|| {
+        let names = backend_names(&sources.table());
+        ranked(&summary(TopKind::Backend), &|key| names.get(key).cloned())
+    });
     let seconds = sources.recent.span(minutes).as_secs().max(1);
     json(&Busiest {
         seconds,
@@ -60,10 +64,7 @@ pub(crate) async fn show(
         clients: ranked(&clients, &name_of_client),
         paths: ranked(&summary(TopKind::Path), &|key| Some(lossy_text(key))),
         hosts: ranked(&summary(TopKind::Host), &|key| Some(lossy_text(key))),
-        backends: ranked(&summary(TopKind::Backend), &|key| {
-            let (group, backend) = backends.get(key)?;
-            Some(format!("{group}/{}", backend.id))
-        }),
+        backends,
     })
 }
 
@@ -71,16 +72,14 @@ fn lossy_text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// Returns the backends with the names of their groups. Removed backends are not among them.
-fn backends_by_key(table: &Table) -> HashMap<[u8; 16], (&str, &Backend)> {
-    let each = table.whole_groups().flat_map(|group| {
-        let backends = group.backends.iter();
-        backends.map(|backend| {
-            (
-                backend_key(backend.slot, backend.identity),
-                (&*group.name, backend),
-            )
-        })
-    });
-    each.collect()
+/// Returns the names of the backends by their keys. Removed backends are not among them.
+fn backend_names(table: &Table) -> HashMap<[u8; 16], String> {
+    let mut names = HashMap::new();
+    for group in table.whole_groups() {
+        for backend in &group.backends {
+            let name = format!("{}/{}", group.name, backend.id);
+            names.insert(backend_key(backend.slot, backend.identity), name);
+        }
+    }
+    names
 }
