@@ -91,6 +91,16 @@ fn peak_mib(pid: u32) -> u64 {
 
 #[test]
 fn largest_plans_of_a_viewer_cost_no_client_its_request() {
+    send_largest_plans(|proxy| user(proxy, "viewer"));
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn largest_plans_of_an_admin_cost_no_client_its_request() {
+    send_largest_plans(Proxy::api);
+}
+
+fn send_largest_plans(role: fn(&Proxy) -> Api) {
     let upstream = Upstream::named("x");
     let tokens = tempfile::tempdir().unwrap();
     let proxy = start(&upstream, &tokens);
@@ -101,7 +111,7 @@ fn largest_plans_of_a_viewer_cost_no_client_its_request() {
         .api()
         .patch("/v1/settings?wait=node", overload)
         .expect(200);
-    let viewer = &user(&proxy, "viewer");
+    let api = &role(&proxy);
     let has_ended = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _ending = Ending(&has_ended);
@@ -119,19 +129,19 @@ fn largest_plans_of_a_viewer_cost_no_client_its_request() {
             "syntax",
             "tables",
         ];
-        let viewers = kinds.map(|kind| {
+        let planners = kinds.map(|kind| {
             scope.spawn(move || {
                 let mut sizes = (0..8).map(|power| 1 << (2 * power));
                 let largest = sizes.find(|size| {
                     let body = json!({"keys": 16, "operations": costly(kind, *size)});
-                    let reply = viewer.post("/v1/plan", body);
+                    let reply = api.post("/v1/plan", body);
                     reply.text.contains("MiB of memory")
                 });
                 assert!(largest.is_some_and(|size| size > 1), "{kind}: {largest:?}");
             })
         });
-        for viewer in viewers {
-            viewer.join().unwrap();
+        for planner in planners {
+            planner.join().unwrap();
         }
     });
     let peak = peak_mib(proxy.pid());
@@ -139,16 +149,79 @@ fn largest_plans_of_a_viewer_cost_no_client_its_request() {
 }
 
 #[test]
-fn admin_can_plan_while_the_node_has_no_memory_to_spare() {
+fn admin_can_repair_a_node_without_memory_to_spare_but_not_copy_its_configuration() {
+    let upstream = Upstream::named("x");
+    let folder = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &folder);
+    let admin = proxy.api();
+    let ctl = proxy.ctl();
+    let site = |n| json!({"hosts": format!("{n}.test"), "group": "app"});
+    let sites = (0..900).map(|n| put(&format!("sites/s{n}"), &site(n)));
+    let body = json!({"operations": Vec::from_iter(sites)});
+    ctl.run("settings set overload.memory_max=1GiB --wait");
+    admin.post("/v1/transaction", body).expect(200);
+    ctl.run("settings set overload.memory_max=32MiB --wait");
+
+    let small = json!({"operations": [put("sites/new", &site(900))]});
+    let defaults = json!({"route": [{"path": "/robots.txt", "return": {"status": 204}}]});
+    for reply in [
+        admin.post("/v1/plan", small.clone()),
+        user(&proxy, "viewer").get("/v1/traffic"),
+        admin.post(
+            "/v1/transaction",
+            json!({"operations": [{"op": "undo", "change": "3"}]}),
+        ),
+        admin.put("/v1/sites/site_defaults", defaults.clone()),
+        admin.patch("/v1/sites/s1", json!({"group": "absent"})),
+        admin.patch(
+            "/v1/sites/s1",
+            json!({"rate_limit": {"requests": 1, "per": "1s"}}),
+        ),
+    ] {
+        assert!(reply.text.contains("MiB of memory"), "{}", reply.text);
+        reply.rejected(503);
+    }
+
+    admin.post("/v1/transaction", small).expect(200);
+    admin.delete("/v1/sites/s1").expect(200);
+    // This one needs a turn.
+    let routes = (0..50).map(|n| json!({"path": format!("/{n}"), "group": "app"}));
+    admin
+        .patch("/v1/sites/s2", json!({"route": Vec::from_iter(routes)}))
+        .expect(200);
+    admin
+        .patch("/v1/sites/s2", json!({"group": "ring"}))
+        .expect(200);
+    user(&proxy, "operator")
+        .put("/v1/groups/ring/backends/a/weight", json!({"weight": 2}))
+        .expect(200);
+    assert!(admin.get("/v1/export").text.contains("899.test"));
+    assert!(ctl.run("history").contains("sites/new"));
+    assert!(ctl.rejected("undo").contains("without a plan, add --yes"));
+    let undone = ctl.weir(&["ctl", "undo", "--yes"]);
+    assert_eq!(undone.code, 0, "{undone:?}");
+
+    ctl.run("settings set overload.memory_max=1GiB --wait");
+    admin.put("/v1/sites/site_defaults", defaults).expect(200);
+}
+
+#[test]
+fn plan_allocates_no_tables_for_the_limits_of_clients() {
     let upstream = Upstream::named("x");
     let tokens = tempfile::tempdir().unwrap();
     let proxy = start(&upstream, &tokens);
-    let admin = proxy.api();
-    let body = json!({"keys": 16, "operations": costly("backends", 600)});
-    let overload = json!({"overload": {"memory_max": "32MiB"}});
-    admin.patch("/v1/settings?wait=node", overload).expect(200);
-    admin.post("/v1/plan", body.clone()).expect(200);
-    user(&proxy, "viewer").post("/v1/plan", body).rejected(503);
+    let plan = |value: Value| {
+        let patch = json!({"op": "patch", "path": "listeners/web", "value": value});
+        proxy
+            .api()
+            .post("/v1/plan", json!({"keys": 16, "operations": [patch]}))
+            .expect(200);
+        peak_mib(proxy.pid())
+    };
+    let before = plan(json!({"deny": "192.0.2.1"}));
+    let rate = json!({"requests": 1, "per": "1s"});
+    let after = plan(json!({"connections_max_per_client": 1, "rate_limit": rate}));
+    assert!(after < before + 12, "from {before} to {after} MiB");
 }
 
 #[test]

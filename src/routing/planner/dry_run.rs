@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use weir_balance::admission::client_limits::ClientLimits;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_config::{
@@ -123,7 +124,9 @@ pub fn table_space(config: &Config, facts: &Discovered) -> TableSpace {
 
 fn planned(config: &Config, facts: &Discovered) -> Plan {
     let merged = config.with_members(&facts.members);
-    let planned = plan(&merged, &facts.resolved, Epoch(1), &mut Registry::new(1));
+    let mut registry = Registry::new(1);
+    registry.client_limits = Arc::new(ClientLimits::without_clients());
+    let planned = plan(&merged, &facts.resolved, Epoch(1), &mut registry);
     planned.table.apply_configured_states();
     planned
 }

@@ -61,6 +61,21 @@ async fn limit_of_a_role_applies_only_to_what_its_request_adds() {
     assert_eq!(admin.reserve(1024 * MIB).await, Ok(()));
 }
 
+#[test]
+fn configuration_counts_against_the_room_of_every_role() {
+    let sources = Arc::new(context().0);
+    for role in [AdminRole::Viewer, AdminRole::Operator, AdminRole::Admin] {
+        let budget = budget(&sources, role);
+        budget.0.spending.lock().turn = Some(RoleTurn {
+            _guard: Arc::clone(&budget.account().turn).try_lock_owned().unwrap(),
+            room: Some(3 * MIB),
+        });
+        assert_eq!(budget.charge(MIB, MIB), Ok(()));
+        assert_eq!(budget.take_rest(), Some(MIB));
+        assert!(matches!(budget.charge(0, 1), Err(OverBudget::Node { .. })));
+    }
+}
+
 #[tokio::test]
 async fn unread_responses_of_a_role_are_limited() {
     let sources = Arc::new(context().0);
@@ -81,10 +96,10 @@ fn room_ends_where_the_tightest_limit_begins_to_affect_clients() {
         ..Overload::default()
     };
     for (resident, cgroup, admin, viewer) in [
-        (920, (0, 0), 1800, 300),
-        (920, (250, 1000), 600, 100),
-        (920, (84_000, 100_000), 1000, 166),
-        (3000, (0, 0), 800, 16),
+        (920, (0, 0), 1200, 300),
+        (920, (250, 1000), 400, 100),
+        (920, (84_000, 100_000), 666, 166),
+        (3000, (0, 0), 133, 33),
     ] {
         let usage = MemoryUsage {
             resident,

@@ -3,6 +3,8 @@
 //! The size of a text says little: an object of seven bytes takes a hundred times that once it is
 //! parsed, and each site gets a copy of the defaults. The estimates are meant to be too high.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 use weir_base::limits::REGEX_BYTES_MAX;
 use weir_config::{ALL_REGEX_BYTES_MAX, Config, SITE_DEFAULTS, compiled_regex_bytes};
@@ -35,12 +37,14 @@ const PRINTED: PartSizes = PartSizes {
     item: 0,
 };
 
-/// An object in a configuration, and in its routing table, beside its settings.
-const READ_BYTES: u64 = 1024;
-const COMPILED_BYTES: u64 = 1024;
-
 /// An object that an undo restores or removes.
 const UNDONE_BYTES: u64 = 4096;
+
+/// The tables that count all clients, each with the keys whose first use allocates it.
+const CLIENT_TABLES: [(u64, &[&str]); 2] = [
+    (24 << 20, &["basic_auth", "rate_limit"]),
+    (16 << 20, &["connections_max_per_client"]),
+];
 
 /// A host or route of a site in the index of one listener.
 const INDEX_BYTES: u64 = 128;
@@ -73,11 +77,9 @@ pub fn charge_change<E>(
         Some(section_bytes(&old?.value) + differing_map_bytes(old?, new.map(AsRef::as_ref)))
     });
     charge(replaced.sum())?;
-    let mut table_bytes = 0;
-    for next in [Some(after), after.on_trial().as_ref()]
-        .into_iter()
-        .flatten()
-    {
+    let mut table_bytes = new_client_table_bytes(before, after);
+    let on_trial = after.on_trial();
+    for next in [after].into_iter().chain(&on_trial) {
         if let Some(differing) = Differing::between(before, next) {
             let touched = Footprint::touched(before, next, &differing);
             touched.charge(charge)?;
@@ -94,6 +96,16 @@ pub fn charge_change<E>(
     Ok(table_bytes)
 }
 
+fn new_client_table_bytes(before: &Document, after: &Document) -> u64 {
+    let new = CLIENT_TABLES.iter().filter(|(_, keys)| {
+        let needs_table =
+            |entry: &Arc<Entry>| keys.iter().any(|key| entry.value.contains_key(*key));
+        let mut written = after.differences_from(before).filter_map(|(.., new)| new);
+        written.any(needs_table) && !before.entries.values().any(needs_table)
+    });
+    new.map(|(bytes, _)| bytes).sum()
+}
+
 impl<'d> Footprint<'d> {
     /// Returns the footprint of all objects.
     #[must_use]
@@ -103,7 +115,7 @@ impl<'d> Footprint<'d> {
         footprint.add_sites(document, sites.map(|(path, _)| path));
         for (path, entry) in &document.entries {
             if !matches!(path, ObjectPath::Site(_) | ObjectPath::Route { .. }) {
-                footprint.add(entry, entry_bytes(entry), 1);
+                footprint.add(entry, map_bytes(entry), 1);
             }
         }
         footprint
@@ -115,23 +127,17 @@ impl<'d> Footprint<'d> {
         if !differing.sites.is_empty() {
             footprint.add_sites(after, differing.sites.iter());
         }
-        let backends = differing
-            .backends
-            .values()
-            .flatten()
-            .map(|(path, ..)| *path);
-        for path in backends
-            .chain(&differing.groups)
-            .chain(&differing.certificates)
-        {
+        let backends = differing.backends.values().flatten();
+        let others = differing.groups.iter().chain(&differing.certificates);
+        for path in backends.map(|(path, ..)| *path).chain(others) {
             for entry in with_parts(after, path) {
-                footprint.add(entry, entry_bytes(entry), 1);
+                footprint.add(entry, 0, 1);
             }
         }
         for path in &differing.shards {
             if let Some(rule) = after.entries.get(path) {
                 let map = differing_map_bytes(rule, before.entries.get(path).map(AsRef::as_ref));
-                footprint.add(rule, section_bytes(&rule.value) + map, 1);
+                footprint.add(rule, map, 1);
             }
         }
         footprint
@@ -149,19 +155,20 @@ impl<'d> Footprint<'d> {
             for entry in with_parts(document, path) {
                 let hosts = entry.value.get("hosts").map_or(&[][..], as_list);
                 self.table_bytes += listeners * INDEX_BYTES * (1 + hosts.len() as u64);
-                self.add(entry, entry_bytes(entry), 1);
+                self.add(entry, 0, 1);
             }
             copies += 1;
         }
         for entry in with_parts(document, &Family::Sites.member(SITE_DEFAULTS)) {
-            self.add(entry, entry_bytes(entry), copies);
+            self.add(entry, 0, copies);
         }
     }
 
-    /// Adds an object whose settings take these bytes as JSON.
-    fn add(&mut self, entry: &'d Entry, bytes: u64, copies: u64) {
-        self.config_bytes += copies * (READ_BYTES + bytes);
-        self.table_bytes += copies * (COMPILED_BYTES + bytes / 2);
+    /// Adds an object, and entries of its maps that take `map_bytes` as JSON.
+    fn add(&mut self, entry: &'d Entry, map_bytes: u64, copies: u64) {
+        let bytes = section_bytes(&entry.value);
+        self.config_bytes += copies * 2 * (bytes + map_bytes);
+        self.table_bytes += copies * (bytes * 5 / 4 + map_bytes / 4);
         self.find_expressions(&entry.value, false);
     }
 
@@ -297,17 +304,20 @@ fn with_parts<'d>(
 }
 
 fn entry_bytes(entry: &Entry) -> u64 {
+    section_bytes(&entry.value) + map_bytes(entry)
+}
+
+fn map_bytes(entry: &Entry) -> u64 {
     let items: usize = entry.maps.iter().map(SharedMap::len).sum();
-    section_bytes(&entry.value) + PARSED.item * items as u64
+    PARSED.item * items as u64
 }
 
 /// Returns the memory for the entries of a rule's map that its `other` version does not share.
 fn differing_map_bytes(rule: &Entry, other: Option<&Entry>) -> u64 {
-    let items = match (rule.map(), other.and_then(Entry::map)) {
-        (Some(map), Some(other)) => map.differences(other).count(),
-        _ => rule.maps.iter().map(SharedMap::len).sum(),
-    };
-    PARSED.item * items as u64
+    match (rule.map(), other.and_then(Entry::map)) {
+        (Some(map), Some(other)) => PARSED.item * map.differences(other).count() as u64,
+        _ => map_bytes(rule),
+    }
 }
 
 fn map_text_bytes(entry: &Entry) -> u64 {

@@ -189,7 +189,9 @@ impl ClientRate {
         limits: &Arc<ClientLimits>,
     ) -> ClientRate {
         // The memory is allocated now and not by the first request.
-        limits.rates();
+        if limits.has_clients {
+            limits.rates();
+        }
         let seed = limits.limit_seed(name);
         ClientRate {
             name: name.into(),
@@ -375,7 +377,9 @@ impl ClientConnections {
     /// Creates a limit; `name` identifies it in all tables.
     #[must_use]
     pub fn new(max: u32, name: &str, limits: &Arc<ClientLimits>) -> ClientConnections {
-        limits.connections();
+        if limits.has_clients {
+            limits.connections();
+        }
         ClientConnections {
             max,
             seed: limits.limit_seed(name),

@@ -34,6 +34,8 @@ pub struct ClientLimits {
     reports: RateReports,
     own_rates: OwnRates,
     connections: OnceLock<Arc<ConnectionTable>>,
+    /// False if no client is ever counted, so that limits need not allocate their tables.
+    pub(super) has_clients: bool,
 }
 
 impl ClientLimits {
@@ -46,6 +48,16 @@ impl ClientLimits {
             reports: RateReports::default(),
             own_rates: OwnRates::default(),
             connections: OnceLock::new(),
+            has_clients: true,
+        }
+    }
+
+    /// Returns the limits for a routing table that serves no client.
+    #[must_use]
+    pub fn without_clients() -> ClientLimits {
+        ClientLimits {
+            has_clients: false,
+            ..ClientLimits::new(0)
         }
     }
 
