@@ -30,6 +30,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::{AbortHandle, yield_now};
 use tokio::time::{Instant, Sleep, sleep, timeout};
+use weir_runtime::task::spawn;
 
 use super::AdminPeer;
 use super::access::AdminCertificate;
@@ -85,12 +86,12 @@ pub(super) async fn accept<L: Listener>(
             open: open.clone(),
         };
         let task = match tls.as_ref().map(AdminCertificate::acceptor) {
-            Some(acceptor) => tokio::spawn(async move {
+            Some(acceptor) => spawn(async move {
                 if let Ok(Ok(stream)) = timeout(HEAD_MAX, acceptor.accept(stream)).await {
                     served.serve(stream, place).await;
                 }
             }),
-            None => tokio::spawn(served.serve(stream, place)),
+            None => spawn(served.serve(stream, place)),
         };
         connections.0.push(AdminConnection {
             network,

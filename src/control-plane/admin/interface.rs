@@ -23,6 +23,7 @@ use weir_control::interfaces::admin_interface::{AdminInterface, AdminSockets, Co
 use weir_control::interfaces::private_socket;
 use weir_host::admin_paths;
 use weir_runtime::process::user::UserAccount;
+use weir_runtime::task::spawn;
 use weir_telemetry::exposition::BackendDetail;
 
 use super::access::{Access, AdminCertificate, AdminCredentials};
@@ -234,7 +235,7 @@ impl AdminInterface for Interface {
             health,
             unix,
         } = waiting;
-        self.following = Some(tokio::spawn(async move {
+        self.following = Some(spawn(async move {
             tokio::join!(
                 traffic::free_unused(Arc::clone(&sources)),
                 recent::follow(sources)
@@ -295,7 +296,7 @@ where
     L::Addr: Into<AdminPeer>,
 {
     let places = Arc::new(Semaphore::new(ADMIN_CONNECTIONS_MAX));
-    tokio::spawn(connection_limit::accept(
+    spawn(connection_limit::accept(
         listener,
         router,
         tls,

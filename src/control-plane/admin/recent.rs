@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 use weir_link::connection_dump::Inquiry;
+use weir_runtime::task::spawn;
 use weir_telemetry::top::{SketchSummary, TopHistory, TopKind};
 
 use crate::ApiContext;
@@ -58,7 +59,7 @@ pub(crate) async fn follow(sources: Arc<ApiContext>) {
 pub(crate) async fn collect(sources: &Arc<ApiContext>) {
     let sources = Arc::clone(sources);
     // A task of its own, because the counts would be lost with a request whose client has left.
-    let task = tokio::spawn(async move {
+    let task = spawn(async move {
         let replies =
             WorkerReplies::to(&sources, |reply| Inquiry::Counts(random_seed(), reply)).await;
         let recent = &sources.recent;

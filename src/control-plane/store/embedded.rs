@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use weir_runtime::task::spawn_blocking;
 
 use super::file::{StoreFile, Verify, catch_damage};
 use super::{Content, Revision, Store, StoreError, StoreFuture, Write};
@@ -60,7 +61,7 @@ impl Embedded {
     ) -> StoreFuture<T> {
         let store = self.clone();
         Box::pin(async move {
-            tokio::task::spawn_blocking(move || work(&store))
+            spawn_blocking(move || work(&store))
                 .await
                 .map_err(|error| StoreError::Failed(error.to_string()))?
         })

@@ -18,5 +18,6 @@ pub mod process;
 pub mod random;
 pub mod reuseport;
 pub mod ring;
+pub mod task;
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 use weir_base::limits::HANGING_AFTER;
 use weir_control::tables::metadata::TableMetadata;
 use weir_link::connection_dump::{HangingRequests, Inquiry, WaitingPlace};
+use weir_runtime::task::spawn;
 use weir_state::{AttentionKind, AttentionSubject, Severity};
 use weir_telemetry::quantiles::quantiles;
 
@@ -51,7 +52,7 @@ pub(crate) async fn scan_for_hanging(sources: &Arc<ApiContext>) {
         state.is_running = true;
     }
     // A task of its own, so that a scan that takes long still serves the next request.
-    let _ = timeout(WAIT_MAX, tokio::spawn(scan(Arc::clone(sources)))).await;
+    let _ = timeout(WAIT_MAX, spawn(scan(Arc::clone(sources)))).await;
 }
 
 async fn scan(sources: Arc<ApiContext>) {

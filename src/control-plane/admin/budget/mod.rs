@@ -23,13 +23,13 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::runtime;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_config::{AdminRole, Overload};
 use weir_control::process::CpuDeadline;
 use weir_runtime::process::memory;
 use weir_runtime::process::resource_usage::MemoryUsage;
+use weir_runtime::task::spawn_blocking;
 
 use crate::ApiContext;
 use crate::access::ApiUser;

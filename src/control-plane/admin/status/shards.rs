@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_planner::compare::{KEYS_DEFAULT, shares};
+use weir_runtime::task::spawn_blocking;
 use weir_state::{OwnedKeys, Shard};
 
 /// The shares of one table, cached with its epoch.

@@ -13,9 +13,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weir_runtime::clock::unix_millis;
+use weir_runtime::task::spawn_blocking;
 use weir_telemetry::traffic::{SHORT_WINDOW, per_second};
 
 use self::graph::TrafficGraph;

@@ -24,6 +24,7 @@ use weir_document::{
     keys_set_by,
 };
 use weir_host::config_file::CONFIG_BYTES_MAX;
+use weir_runtime::task::spawn;
 use weir_trial::PERCENT_MAX;
 
 use super::shortcuts::reject_two_writers;
@@ -366,7 +367,7 @@ impl ChangeParams {
         }
         let handle = sources.node.handle.clone();
         let budget = self.budget.clone();
-        let changing = tokio::spawn(async move {
+        let changing = spawn(async move {
             let done = handle.change(ops, conditions).await;
             budget.end_turn();
             done

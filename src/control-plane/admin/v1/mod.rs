@@ -8,6 +8,7 @@
 //! API (`/v1/openapi.json`).
 
 mod backends;
+mod boxed_handler;
 mod certificates;
 mod explain;
 mod extract;
@@ -39,6 +40,7 @@ use weir_control::health::Heartbeat;
 use weir_control::monitor::MonitorQuery;
 use weir_state as state;
 
+use self::boxed_handler::BoxedHandler;
 use self::monitoring::{busiest, connections, requests, traffic};
 use self::openapi::{ApiDescription, bodies};
 use self::shards::{conversion, handover, holds, map_entries, shard_load};
@@ -59,7 +61,9 @@ macro_rules! endpoints {
     )+})+) => {
         /// Returns the routes of all endpoints.
         pub(super) fn router() -> Router<Arc<ApiContext>> {
-            Router::new()$($(.route($path, for_role(AdminRole::$role, $method($handler))))+)+
+            Router::new()$($(
+                .route($path, for_role(AdminRole::$role, $method(BoxedHandler::new($handler))))
+            )+)+
         }
 
         /// Returns the description of the API in OpenAPI 3.1.

@@ -6,7 +6,6 @@ use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::json;
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use weir_config::{Config, ConfigErrors};
 use weir_control::certificates::{CertificateReader, directory_warnings};
@@ -15,6 +14,7 @@ use weir_control::startup::first_document::stateful_warning;
 use weir_control::startup::named_files;
 use weir_document::footprint::file_bytes;
 use weir_runtime::fs::files::{READ_WITHIN, within};
+use weir_runtime::task::spawn_blocking;
 use weir_state::{FieldError, Reload};
 
 use super::extract::WAIT_DEFAULT;

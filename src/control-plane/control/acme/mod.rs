@@ -41,6 +41,7 @@ use crate::cluster::{ClusterHandle, random_bytes};
 use crate::handle::Handle;
 use weir_document::Family;
 use weir_runtime::clock::unix_time;
+use weir_runtime::task::spawn;
 
 /// Maximum time for one attempt to get a certificate.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(600);
@@ -88,7 +89,7 @@ impl CertificateOrders {
             orders: self.orders.subscribe(),
             is_unsaved: AtomicBool::new(false),
         };
-        tokio::spawn(run(self.orders.subscribe(), records))
+        spawn(run(self.orders.subscribe(), records))
     }
 
     /// Sets the configuration, and the certificates that are in use.

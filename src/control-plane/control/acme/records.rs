@@ -14,6 +14,7 @@ use weir_document::{
     AcmeRecords, Document, Family, ObjectPath, Operation, Section, automatic_certificate,
 };
 use weir_runtime::fs::files::{read_text, replace_secret};
+use weir_runtime::task::spawn_blocking;
 
 use super::OrderSettings;
 use super::order::OrderError;
@@ -193,7 +194,7 @@ impl Records {
         let path = self.orders.borrow().settings.storage.clone();
         let text = made.document.acme_records().to_string();
         let file = path.clone();
-        let writing = tokio::task::spawn_blocking(move || replace_secret(&file, text));
+        let writing = spawn_blocking(move || replace_secret(&file, text));
         let written = writing.await.map_err(io::Error::other).flatten();
         self.is_unsaved.store(written.is_err(), Ordering::Relaxed);
         written.map_err(|error| {

@@ -43,6 +43,7 @@ use crate::acme;
 use crate::changes::request::ChangeError;
 use weir_runtime::fs::files::ReportProgress;
 use weir_runtime::process::user::Permission;
+use weir_runtime::task::spawn_blocking;
 
 /// Time limit for reading a certificate.
 const READ_WITHIN: Duration = Duration::from_secs(30);
@@ -339,7 +340,7 @@ impl CertificateReader {
             return Ok(());
         }
         let memory = Arc::clone(&self.memory);
-        let checking = tokio::task::spawn_blocking(move || {
+        let checking = spawn_blocking(move || {
             let (usable, errors) = check_certificates(written);
             // Usable certificates are not parsed again when the change takes effect.
             if let Some(mut memory) = memory.try_lock() {
@@ -371,7 +372,7 @@ impl CertificateReader {
     ) -> (Arc<TlsFiles>, bool) {
         let reader = self.clone();
         let latest = Arc::clone(&self.latest);
-        let reading = tokio::task::spawn_blocking(move || {
+        let reading = spawn_blocking(move || {
             reader.use_memory(move |memory, progress| {
                 let before = latest.load_full();
                 let read = memory.read(places, &changed, &before, progress);

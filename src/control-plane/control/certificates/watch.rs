@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use weir_config::Config;
 use weir_runtime::clock::unix_time;
+use weir_runtime::task::spawn;
 use weir_tls::TlsFiles;
 
 use super::expiry::{ExpiryWarnings, WARN_EVERY};
@@ -49,7 +50,7 @@ impl CertificateWatch {
     pub fn new(reader: CertificateReader) -> CertificateWatch {
         let (followed, wanted) = watch::channel(Followed::default());
         let (sender, changed) = mpsc::channel(1);
-        tokio::spawn(run(reader.clone(), wanted, sender));
+        spawn(run(reader.clone(), wanted, sender));
         CertificateWatch {
             reader,
             followed,

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use weir_config::{BackendConfig, Clash, Config, Members};
 use weir_planner::discovered::{Discovered, Resolved};
 use weir_runtime::clock::sleep_until_some;
+use weir_runtime::task::spawn;
 use weir_telemetry::stats::ControlStats;
 use weir_tls::{SelfSigned, TlsFiles};
 
@@ -362,7 +363,7 @@ impl Discovery {
         self.new = Some(NewBackends {
             path,
             backends,
-            looking: tokio::spawn(looking),
+            looking: spawn(looking),
         });
         false
     }

@@ -6,6 +6,7 @@ use std::task::Poll;
 
 use tokio::task::JoinHandle;
 use weir_base::limits::CHANGES_MAX;
+use weir_runtime::task::spawn;
 use weir_store::Revision;
 
 use super::{ChangeOrigin, ValidConfig};
@@ -46,7 +47,7 @@ impl Lookups {
             origin,
             next,
             based_on,
-            task: tokio::spawn(lookup),
+            task: spawn(lookup),
         });
     }
 

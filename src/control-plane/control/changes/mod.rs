@@ -25,7 +25,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
 use weir_document::{
@@ -61,6 +60,7 @@ use lookups::{EarlierLookup, Lookups};
 pub use store_sync::DAMAGE_ADVICE;
 use store_sync::{StoreSync, log_damage};
 use supervision::{ChangeMode, SupervisorLink};
+use weir_runtime::task::spawn_blocking;
 
 /// Time after which further requests are left to the next batch, because signals wait meanwhile.
 pub(crate) const EVALUATION_MAX: Duration = Duration::from_millis(100);

@@ -9,6 +9,7 @@ use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use weir_document::{ChangeAuthor, Document, NodeStateChange, Operation};
 use weir_health::status::OperatorState;
+use weir_runtime::task::spawn;
 
 use super::ValidConfig;
 use super::request::{ChangeConditions, ChangeError};
@@ -35,7 +36,7 @@ impl WaitingRecords {
         }
         let ops = vec![Operation::NodeState(change)];
         let conditions = ChangeConditions::from(author);
-        let recording = tokio::spawn(async move {
+        let recording = spawn(async move {
             let _turn = turn.lock().await;
             while let Err(ChangeError::Busy | ChangeError::Conflict(_) | ChangeError::Store(_)) =
                 handle.change(ops.clone(), conditions.clone()).await

@@ -21,6 +21,7 @@ use weir_base::id::{BackendIndex, GroupSlot, WorkerId};
 use weir_document::{Family, HEALTH_KEY, ObjectError, ObjectPath, Operation, Section, is_name};
 use weir_health::status::HealthSource;
 use weir_runtime::clock::unix_micros;
+use weir_runtime::task::spawn;
 
 use crate::changes::request::{AppliedChange, ChangeConditions, ChangeError, Snapshot};
 use crate::handle::Handle;
@@ -192,7 +193,7 @@ impl Handle {
     pub(crate) fn store_failures(&self) {
         for (group, id) in self.health.failed_on_node() {
             let handle = self.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 let path = Family::Backends(group).member(&id);
                 let conditions = handle.verdicts.take_postponed(&path).into();
                 handle.judge_server_at(&path, false, conditions).await

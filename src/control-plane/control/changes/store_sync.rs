@@ -20,12 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use weir_base::time::throttle::Throttle;
 use weir_config::Config;
 use weir_document::{Document, ObjectError, ObjectPath, Vault, records_to_commit};
 use weir_runtime::clock::sleep_until_some;
+use weir_runtime::task::{spawn, spawn_blocking};
 use weir_store::{
     Content, Following, Reachability, Revision, Store, StoreError, StoreFeed, UnknownTerm,
     UnservedRevision,
@@ -405,7 +406,7 @@ impl StoreSync {
     /// Begins to open a closed file again; until then changes are rejected.
     pub(super) fn reopen_file(&mut self, expected: Revision) {
         if let (StoreAccess::Closed, Some(path)) = (&self.access, &self.path) {
-            self.access = StoreAccess::Reopening(tokio::spawn(reopen(path.clone(), expected)));
+            self.access = StoreAccess::Reopening(spawn(reopen(path.clone(), expected)));
         }
     }
 

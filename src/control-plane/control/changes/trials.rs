@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use weir_config::duration_text;
 use weir_document::{Operation, Trial, TrialEnd, TrialResult};
 use weir_runtime::clock::unix_time;
+use weir_runtime::task::spawn;
 use weir_store::{Reachability, StoreFeed};
 use weir_telemetry::stats::ControlStats;
 use weir_trial::{CLIENTS_MIN, LiveTrial, REQUESTS_MIN, TrialFinding, TrialLook};
@@ -66,7 +67,7 @@ impl TrialJudge {
     /// its counts are lost, and it may be the reason why the last process has ended.
     pub(crate) fn start(self) -> JoinHandle<()> {
         let found = self.handle.snapshot().document.last_trial().cloned();
-        tokio::spawn(self.run(found))
+        spawn(self.run(found))
     }
 
     async fn run(mut self, found: Option<Arc<Trial>>) {

@@ -19,6 +19,7 @@ use weir_cluster::{
 use weir_document::Vault;
 use weir_runtime::clock::unix_micros;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text};
+use weir_runtime::task::spawn;
 use weir_store::{Registered, Registration, SigningKeys, Store};
 use weir_tls::TicketKeys;
 
@@ -159,9 +160,8 @@ impl ClusterSocket {
             .as_ref()
             .map(|registration| registration.others.clone());
         life.registered.clone_from(&met);
-        self.tasks.push(tokio::spawn(life.run(addresses, left)));
-        self.tasks
-            .push(tokio::spawn(seeds::follow(given, met, tell)));
+        self.tasks.push(spawn(life.run(addresses, left)));
+        self.tasks.push(spawn(seeds::follow(given, met, tell)));
     }
 
     /// Waits until the node is registered in the store, if it registers there.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use weir_config::{Config, Members};
 use weir_planner::discovered::Resolved;
+use weir_runtime::task::spawn_blocking;
 use weir_tls::TlsFiles;
 
 use crate::certificates::{CertificatePlaces, CertificateReader};
@@ -104,7 +105,7 @@ impl ConfigLookup {
     pub(crate) async fn check_certificates(&self) -> Result<(), ChangeError> {
         let reader = self.certificates.clone();
         let places = CertificatePlaces::clone(&self.places);
-        let reading = tokio::task::spawn_blocking(move || reader.errors_at(places, false));
+        let reading = spawn_blocking(move || reader.errors_at(places, false));
         let errors = reading
             .await
             .unwrap_or_else(|error| vec![error.to_string()]);

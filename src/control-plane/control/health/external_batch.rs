@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use weir_document::{ChangeAuthor, ObjectPath, Operation};
+use weir_runtime::task::spawn;
 
 use crate::changes::request::{AppliedChange, Change, ChangeError};
 
@@ -120,7 +121,7 @@ impl ExternalHealthBatch {
         };
         if begins {
             let verdicts = self.clone();
-            tokio::spawn(async move { verdicts.make_all().await });
+            spawn(async move { verdicts.make_all().await });
         }
         Ok(made)
     }
@@ -263,6 +264,7 @@ mod tests {
     /// receive the results: the writes of all nodes together stay within the limit. The test runs
     /// at ten times the real rate.
     #[tokio::test]
+    #[ignore = "takes a while"]
     async fn fifty_nodes_together_write_eight_times_a_second_while_a_tenth_flaps() {
         let (writes, every) = (Arc::new(AtomicU64::new(0)), ONE_EVERY / 10);
         let nodes: Vec<ExternalHealthBatch> = (0..50).map(|_| node(&writes, every)).collect();

@@ -26,6 +26,7 @@ use weir_health::load_report::LoadReport;
 use weir_health::orca::{REPORT_BYTES_MAX, parse};
 use weir_host::http_client::HttpConnection;
 use weir_runtime::clock::{unix_micros, unix_time};
+use weir_runtime::task::spawn;
 use weir_telemetry::stats::ControlStats;
 
 use super::fetch::{FetchError, connect, get, read_body_text};
@@ -154,7 +155,7 @@ impl LoadProber {
             }
             turn.tick().await;
             for due in self.due() {
-                tokio::spawn(self.clone().ask(due));
+                spawn(self.clone().ask(due));
             }
         }
     }

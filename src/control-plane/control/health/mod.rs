@@ -44,6 +44,7 @@ use weir_health::tracker::backend::load_reports::RemoteStats;
 pub(crate) use weir_health::tracker::backend::snapshot::BackendSnapshot;
 pub use weir_health::tracker::heartbeats::{AcceptedReport, Heartbeat};
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
+use weir_runtime::task::spawn;
 use weir_telemetry::stats::ControlStats;
 
 use self::checks::HealthCheck;
@@ -102,8 +103,8 @@ impl HealthHandle {
 
     /// Starts the tasks that run health checks, load probes and timers.
     pub(super) fn start(&self) {
-        tokio::spawn(Arc::clone(&self.runner).run());
-        tokio::spawn(self.loads.clone().run());
+        spawn(Arc::clone(&self.runner).run());
+        spawn(self.loads.clone().run());
     }
 
     /// Returns the zone of this node.

@@ -13,6 +13,7 @@ use weir_health::Moment;
 use weir_health::status::{CheckFailure, HealthReason};
 use weir_health::tracker::TICK;
 use weir_health::tracker::check_queue::{CheckRequest, DueCheck};
+use weir_runtime::task::spawn;
 
 use super::agents;
 use super::checks::HealthCheck;
@@ -95,7 +96,7 @@ impl CheckRunner {
                 (tracker.turn(now), tracker.next())
             };
             for check in due {
-                tokio::spawn(Arc::clone(&self).perform(check));
+                spawn(Arc::clone(&self).perform(check));
             }
             tokio::select! {
                 () = sleep_until(self.tracker.instant(next)) => {}

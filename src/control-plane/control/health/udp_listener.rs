@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use weir_base::limits::HEARTBEAT_BYTES_MAX;
 use weir_config::HeartbeatConfig;
 use weir_health::heartbeat::HeartbeatRejection;
+use weir_runtime::task::spawn;
 
 use crate::health::HealthHandle;
 
@@ -58,7 +59,7 @@ impl HeartbeatSocket {
         let Some(socket) = self.waiting.take() else {
             return;
         };
-        self.listening = Some(tokio::spawn(receive(socket, health.clone())));
+        self.listening = Some(spawn(receive(socket, health.clone())));
     }
 
     /// Returns a duplicate for another process.

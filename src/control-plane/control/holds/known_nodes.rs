@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::sync::Weak;
 use std::time::Duration;
 
-use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text, replace_secret};
+use weir_runtime::task::{spawn, spawn_blocking};
 use weir_store::{Store, StoreError};
 
 use crate::handle::Handle;
@@ -38,7 +38,7 @@ pub(super) fn start(handle: Handle, store: Weak<dyn Store>, path: PathBuf) {
     let text = read_text(&path, SECRET_BYTES_MAX).unwrap_or_default();
     let saved: BTreeSet<String> = serde_json::from_str(&text).unwrap_or_default();
     handle.holds().nodes.send_replace(saved.clone());
-    tokio::spawn(follow(handle, store, path, saved));
+    spawn(follow(handle, store, path, saved));
 }
 
 async fn follow(

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use weir_config::{CONVERSION_KEY, Config};
 use weir_document::{ObjectPath, Operation};
 use weir_link::connection_dump::{BusyKey, HoldFindings, Inquiry};
 use weir_link::control_side::WorkerState;
 use weir_runtime::fs::files::{SECRET_BYTES_MAX, read_text, replace_secret};
+use weir_runtime::task::{spawn, spawn_blocking};
 use weir_store::{Following, HoldObstacle, HoldReport, Reachability, Store};
 use weir_telemetry::stats::WorkerStats;
 
@@ -99,8 +99,8 @@ impl HoldService {
             drained: BTreeSet::new(),
         };
         service.update_fence(ReportingRole::Main);
-        tokio::spawn(service.run(holds.process.subscribe()));
-        tokio::spawn(end_expired(node.handle.clone(), HoldWatcher::new(node)));
+        spawn(service.run(holds.process.subscribe()));
+        spawn(end_expired(node.handle.clone(), HoldWatcher::new(node)));
         if let (Some(store), Some(settings)) = (&node.store.shared, &config.store) {
             let path = settings.path.with_added_extension("nodes");
             known_nodes::start(node.handle.clone(), Weak::clone(store), path);

@@ -4,10 +4,10 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use tokio::net::TcpStream;
-use tokio::task::spawn_blocking;
 use tokio_rustls::TlsConnector;
 use weir_config::{GroupTls, HttpUrl};
 use weir_host::http_client::HttpConnection;
+use weir_runtime::task::spawn_blocking;
 use weir_tls::{ClientTls, VerifiedName};
 
 use crate::certificates::read_trusted_cas;

@@ -16,6 +16,7 @@ use weir_base::text::without_byte_order_marks;
 use weir_config::HttpUrl;
 use weir_host::http_client::read_body;
 use weir_runtime::clock::unix_micros;
+use weir_runtime::task::spawn;
 
 use super::connector::{RequestError, UrlConnector};
 
@@ -31,7 +32,7 @@ pub(crate) fn start(inherited: BTreeMap<String, FetchedKeys>) -> Arc<Issuers> {
     let demand = Arc::new(Notify::new());
     let notifier = Arc::clone(&demand);
     let issuers = Arc::new(Issuers::new(inherited, move || notifier.notify_one()));
-    tokio::spawn(follow(Arc::clone(&issuers), demand));
+    spawn(follow(Arc::clone(&issuers), demand));
     issuers
 }
 
@@ -40,7 +41,7 @@ async fn follow(issuers: Arc<Issuers>, demand: Arc<Notify>) {
     loop {
         for (location, keys) in issuers.fetched() {
             if keys.begin_fetch(unix_micros()) {
-                tokio::spawn(refresh(location, keys));
+                spawn(refresh(location, keys));
             }
         }
         let _ = timeout(CHECK_INTERVAL, demand.notified()).await;

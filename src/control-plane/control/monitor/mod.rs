@@ -50,6 +50,7 @@ use crate::health::HealthHandle;
 use crate::shard_keys::ShardKeys;
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::{yield_to_workers, yielding};
+use weir_runtime::task::spawn;
 
 /// Interval of measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
@@ -155,7 +156,7 @@ impl Monitor {
     /// Starts the tasks that measure and read metrics.
     pub(crate) fn start(&self) {
         let monitor = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut turn = interval(MEASURE_EVERY);
             turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
@@ -163,7 +164,7 @@ impl Monitor {
                 monitor.measure();
             }
         });
-        tokio::spawn(scraping::run(self.clone()));
+        spawn(scraping::run(self.clone()));
     }
 
     /// Takes the measurements of one second.

@@ -18,6 +18,7 @@ use weir_cluster::Moment;
 use weir_config::Scrape;
 use weir_health::load_report::LoadReport;
 use weir_health::metrics::{MetricNames, MetricsPage, MetricsReader, is_counter, read};
+use weir_runtime::task::{spawn, spawn_blocking};
 
 use super::Monitor;
 use crate::health::fetch::{FetchError, fetch};
@@ -130,7 +131,7 @@ impl ScrapePlan {
 
 /// Returns the values of a page. It may have megabytes, so it is parsed on another thread.
 async fn parse(text: String, scrape: Arc<Scrape>) -> Option<MetricsPage> {
-    let parsing = tokio::task::spawn_blocking(move || {
+    let parsing = spawn_blocking(move || {
         let names = MetricNames {
             active: scrape.active.as_deref(),
             capacity: scrape.capacity.as_deref(),
@@ -155,7 +156,7 @@ pub(super) async fn run(monitor: Monitor) {
         let now = monitor.now();
         let due = monitor.state().scraped.due(now);
         for due in due {
-            tokio::spawn(ask(monitor.clone(), due));
+            spawn(ask(monitor.clone(), due));
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weir_runtime::process::memory;
 use weir_runtime::process::resource_usage::ResourceSampler;
+use weir_runtime::task::spawn_blocking;
 use weir_telemetry::stats::WorkerStats;
 
 use crate::handle::Handle;
@@ -99,7 +100,7 @@ impl Housekeeping {
         }
         if self.trim_at.is_some_and(|at| now >= at) {
             self.trim_at = None;
-            tokio::task::spawn_blocking(memory::trim);
+            spawn_blocking(memory::trim);
         }
     }
 }

@@ -22,6 +22,7 @@ use weir_base::time::date::time_text;
 use weir_cluster::{GroupKeyReport, Measurement, Moment, ShardKeyMessage};
 use weir_document::{HANDOVER_KEY, ObjectPath, Operation, Section};
 use weir_planner::rebalance::{KeyMove, RuleLoad};
+use weir_runtime::task::spawn;
 use weir_state::LoadScope;
 use weir_telemetry::top::shard_keys::ShardRuleId;
 
@@ -75,7 +76,7 @@ pub(crate) struct ShardKeyService {
 impl ShardKeyService {
     /// Counts and moves keys until the task is aborted.
     pub(crate) fn start(self, handle: Handle, cluster: Option<ClusterHandle>) -> JoinHandle<()> {
-        tokio::spawn(async move {
+        spawn(async move {
             let counting = KeyCounting::new(&self, &handle, cluster.as_ref());
             let rounds = AutoRounds::new(&self, &handle, cluster.as_ref());
             tokio::join!(counting.run(), rounds.run());

@@ -11,6 +11,7 @@ use weir_document::{
     CorruptRecord, Document, Family, NotOpened, ObjectError, OperationError, Salvage, Section,
     Split, Vault, inherit_secrets, records_to_commit, validate,
 };
+use weir_runtime::task::spawn_blocking;
 use weir_store::{
     Content, Embedded, Etcd, MemoryStore, Reachability, Revision, SharedMemoryStore, Store,
     StoreError,
@@ -543,7 +544,7 @@ fn prevents_takeover(error: &StoreError, is_current_before: bool) -> bool {
 /// # Errors
 /// If the store cannot be used.
 pub(crate) async fn open_embedded(path: PathBuf) -> Result<Arc<dyn Store>, StoreError> {
-    let opening = tokio::task::spawn_blocking(move || Embedded::open(&path));
+    let opening = spawn_blocking(move || Embedded::open(&path));
     let opened = opening
         .await
         .map_err(|error| StoreError::Failed(error.to_string()))?;

@@ -13,6 +13,7 @@ use weir_config::{Config, StoreConfig};
 use weir_host::admin_paths;
 use weir_planner::compile::Resolved;
 use weir_runtime::kick_waiter::KickWaiter;
+use weir_runtime::task::{spawn, spawn_blocking};
 use weir_store::Following;
 use weir_telemetry::stats::ControlStats;
 
@@ -149,7 +150,7 @@ pub(crate) async fn start(
         return Err(error);
     }
     changes.tables.borrow().planner.issuers().forget_inherited();
-    tokio::task::spawn_blocking(weir_runtime::process::memory::trim);
+    spawn_blocking(weir_runtime::process::memory::trim);
     supervisor.services.trials = Some(trials.start());
     Ok((changes, supervisor))
 }
@@ -246,7 +247,7 @@ impl StartingParts {
             shard_keys: Some(shard_keys),
             rebalancing: None,
             retiring: None,
-            collector: (setup.collecting.take()).map(|to| tokio::spawn(collect(to))),
+            collector: (setup.collecting.take()).map(|to| spawn(collect(to))),
         })
     }
 
@@ -361,7 +362,7 @@ async fn create_planner(
     let listeners = std::mem::take(&mut handed.listeners);
     let members = config.store.iter().flat_map(StoreConfig::members);
     let (tell, mut store) = watch::channel(Vec::new());
-    tokio::spawn(cluster::follow_addresses(members.collect(), None, tell));
+    spawn(cluster::follow_addresses(members.collect(), None, tell));
     // The planner must know the addresses of the store, because backends that lead to the store are
     // rejected. If DNS does not respond, the start continues without them: backends that are given
     // by name have no addresses then either, and later a new table is planned.

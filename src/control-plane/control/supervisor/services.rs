@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
+use weir_runtime::task::spawn;
 use weir_store::Store;
 
 use crate::acme::CertificateOrders;
@@ -55,7 +56,7 @@ impl ControlServices {
     pub(crate) fn listen(&mut self, handle: &Handle) {
         self.admin.respond();
         self.retiring
-            .get_or_insert_with(|| tokio::spawn(store_retirements(handle.clone())));
+            .get_or_insert_with(|| spawn(store_retirements(handle.clone())));
         if let Some(socket) = &mut self.heartbeats {
             socket.listen(handle.health());
         }

@@ -10,6 +10,7 @@ use rustix::process::geteuid;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use weir_runtime::task::spawn;
 
 use super::channel::UpgradeChannel;
 use super::predecessor::UpgradeStep;
@@ -38,7 +39,7 @@ impl UpgradeSocket {
             _ => private_socket::open(path, "upgrade")?,
         };
         let duplicate = listener.as_fd().try_clone_to_owned()?;
-        let knocks = tokio::spawn(async move { serve(&listener, &steps).await });
+        let knocks = spawn(async move { serve(&listener, &steps).await });
         Ok(UpgradeSocket {
             path: path.to_owned(),
             duplicate,

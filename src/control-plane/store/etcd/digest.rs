@@ -12,6 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use imbl::OrdSet;
 use sha2::{Digest as _, Sha256};
 use weir_runtime::cpu::yield_cpu::yielding;
+use weir_runtime::task::spawn_blocking;
 
 use super::layout::check_size;
 use crate::{Content, StoreError};
@@ -64,7 +65,7 @@ impl ContentDigest {
     pub(super) async fn follow(&self, content: &Arc<Content>) -> Result<Self, StoreError> {
         let before = self.clone();
         let content = Arc::clone(content);
-        let hashing = tokio::task::spawn_blocking(move || before.after(&content)).await;
+        let hashing = spawn_blocking(move || before.after(&content)).await;
         let digest = hashing.map_err(|error| StoreError::Failed(error.to_string()))?;
         check_size(digest.bytes, digest.records.len())?;
         Ok(digest)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weir_base::time::throttle::Throttle;
+use weir_runtime::task::spawn_blocking;
 
 use super::super::file::CopyOrigin;
 use super::super::{Content, Revision, copy};
@@ -66,7 +67,7 @@ pub(super) async fn keep(shared: &Shared) -> (Arc<Content>, bool) {
     let path = shared.members.settings().path.clone();
     let copied = Arc::clone(&content);
     let written = Arc::clone(&kept.content);
-    let writing = tokio::task::spawn_blocking(move || {
+    let writing = spawn_blocking(move || {
         let origin = CopyOrigin {
             store,
             verified_unix_millis: verified,

@@ -48,6 +48,7 @@ use tokio::task::JoinHandle;
 use weir_base::time::throttle::Throttle;
 use weir_cluster::STORE_FORMATS;
 use weir_config::StoreConfig;
+use weir_runtime::task::{spawn, spawn_blocking};
 use weir_telemetry::stats::StoreStats;
 
 use self::backlog::{ChangeBacklog, is_base_due};
@@ -211,7 +212,7 @@ impl Etcd {
     async fn read_copy(&self) -> Result<Option<Copied>, StoreError> {
         let path = &self.shared.members.settings().path;
         let owned = path.clone();
-        let copied = tokio::task::spawn_blocking(move || copy::read(&owned))
+        let copied = spawn_blocking(move || copy::read(&owned))
             .await
             .map_err(|error| StoreError::Failed(error.to_string()))?;
         let why = match copied {
@@ -297,8 +298,8 @@ impl Store for Etcd {
             faults: Arc::clone(&self.shared.faults),
             served: Arc::clone(&self.shared.served),
         };
-        tokio::spawn(head_watch::run(Arc::downgrade(&self.shared)));
-        tokio::spawn(member_status::run(Arc::downgrade(&self.shared)));
+        spawn(head_watch::run(Arc::downgrade(&self.shared)));
+        spawn(member_status::run(Arc::downgrade(&self.shared)));
         Some(following)
     }
 
@@ -311,13 +312,13 @@ impl Store for Etcd {
             wanted,
             warned: Throttle::default(),
         };
-        let task = tokio::spawn(meeting.run());
+        let task = spawn(meeting.run());
         Some(Registration { others, task })
     }
 
     fn report_version(&self, node: Arc<str>) -> Option<JoinHandle<()>> {
         let shared = Arc::downgrade(&self.shared);
-        Some(tokio::spawn(self.shared.versions.keep(shared, node)))
+        Some(spawn(self.shared.versions.keep(shared, node)))
     }
 
     fn unknown_terms(&self, terms: Vec<String>) -> StoreFuture<Vec<UnknownTerm>> {

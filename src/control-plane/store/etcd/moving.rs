@@ -6,6 +6,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use weir_runtime::task::spawn_blocking;
+
 use super::super::file::CopyOrigin;
 use super::reading::{ReadError, SeenState};
 use super::{Content, Etcd, Revision, StoreError, Write, copy};
@@ -71,7 +73,7 @@ impl Etcd {
         work: impl FnOnce(&Path) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let path = self.shared.members.settings().path.clone();
-        let working = tokio::task::spawn_blocking(move || {
+        let working = spawn_blocking(move || {
             work(&path).map_err(|error| StoreError::Failed(format!("{}: {error}", path.display())))
         });
         working

@@ -8,7 +8,6 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde::Serialize;
 use serde_json::Value;
-use tokio::task::spawn_blocking;
 use weir_balance::table::Table;
 use weir_base::time::date::time_text;
 use weir_control::changes::request::ChangeError;
@@ -16,6 +15,7 @@ use weir_document::footprint::object_bytes;
 use weir_document::{HANDOVER_KEY, Operation, Whole};
 use weir_planner::compare::handed_over;
 use weir_runtime::clock::unix_time;
+use weir_runtime::task::spawn_blocking;
 use weir_state::{Handover, HandoverWindow, MovedKeys};
 
 use crate::access::ApiUser;
