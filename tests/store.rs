@@ -13,13 +13,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use weir_fixtures::simulated::sweep_size;
 use weir_store::{Content, Embedded, Revision, Store, Write};
 
 /// Environment variable with the path of the child's store.
 const PATH_VARIABLE: &str = "WEIR_TEST_STORE";
 
-/// Kills in one run; `WEIR_TEST_KILLS` overrides it.
-const KILLS: u64 = 200;
+/// Kills in the second stage; `WEIR_TEST_KILLS` overrides it.
+const KILLS: u32 = 200;
 
 /// The store file is recreated after this many kills.
 const KILLS_PER_FILE: u64 = 25;
@@ -113,7 +114,8 @@ fn run_and_kill(path: &Path, after: Duration) -> u64 {
 
 #[test]
 fn kill_at_any_moment_loses_no_commit_and_leaves_none_partial() {
-    let kills = std::env::var("WEIR_TEST_KILLS").map_or(KILLS, |text| text.parse().unwrap());
+    let kills = std::env::var("WEIR_TEST_KILLS")
+        .map_or(sweep_size(KILLS).into(), |text| text.parse().unwrap());
     let folder = tempfile::tempdir().unwrap();
     let start = Instant::now();
     let (mut acknowledged, mut files) = (0_u64, 0_u64);

@@ -69,6 +69,7 @@ fn pace(agent: &Agent) -> f64 {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn two_of_five_nodes_query_an_agent_and_all_apply_its_response() {
     let agent = Agent::saying("ready up 80%\n");
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));

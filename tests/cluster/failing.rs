@@ -84,12 +84,14 @@ fn backends_that_fail_their_checks_are_used_by_no_node() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn backends_that_refuse_connections_are_used_by_no_node() {
     let (one, two) = (closed_port(), closed_port());
     check_that_no_node_uses_them(&start(NO_CHECK, [&one, &two]));
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn backends_that_return_500_are_used_by_no_node() {
     let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
@@ -97,6 +99,7 @@ fn backends_that_return_500_are_used_by_no_node() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn backends_whose_heartbeats_to_one_node_end_are_used_by_no_node() {
     let (one, two) = (Upstream::named("silent"), Upstream::named("silent"));
     let check = "{ kind = \"none\", heartbeat_timeout = \"2s\" }";

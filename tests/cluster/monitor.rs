@@ -58,6 +58,7 @@ fn busy(proxy: &Proxy, requests: usize) {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn any_node_reports_all_nodes_and_backends_with_their_history() {
     let says = Arc::new(AtomicUsize::new(7));
     let (one, two) = (exporting("one", &says), exporting("two", &says));

@@ -146,6 +146,7 @@ fn each_name_is_resolved_again_when_its_ttl_expires() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn name_that_cannot_be_resolved_keeps_its_addresses() {
     let (port, _upstreams) = upstreams();
     let dns = Dns::start();
@@ -180,6 +181,7 @@ fn name_that_fails_at_startup_gets_its_backends_later() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn unanswered_aaaa_query_does_not_affect_ipv4_addresses() {
     let (port, _upstreams) = upstreams();
     let dns = Dns::start();

@@ -149,6 +149,7 @@ fn killed_backend_is_detected_without_loss() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn suspended_backend_is_detected_without_loss() {
     let case = Case {
         what: "SIGSTOP",
@@ -160,6 +161,7 @@ fn suspended_backend_is_detected_without_loss() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn backend_that_resets_connections_is_detected_without_loss() {
     let case = Case {
         what: "RST on every accept",
@@ -182,6 +184,7 @@ fn backend_that_returns_500_is_detected_without_loss() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn slow_backend_is_detected_without_loss() {
     let case = Case {
         what: "2 s late",
@@ -193,6 +196,7 @@ fn slow_backend_is_detected_without_loss() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn unreachable_backend_is_detected_without_loss() {
     let case = Case {
         what: "black hole",

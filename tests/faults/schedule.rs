@@ -267,6 +267,7 @@ fn wanted() -> (u64, Duration, u64) {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn a_schedule_of_faults_leaves_four_nines_of_availability() {
     let (seed, span, rate) = wanted();
     let lanes = plan(seed, span);

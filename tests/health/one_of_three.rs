@@ -39,6 +39,7 @@ fn healthy_one_serves_all(proxy: &Proxy) {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn healthy_one_of_three_serves_all_requests_when_two_fail_their_checks() {
     let healthy = Upstream::named("healthy");
     let sick = || {
@@ -58,6 +59,7 @@ fn healthy_one_of_three_serves_all_requests_when_two_fail_their_checks() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn healthy_one_of_three_serves_all_requests_when_heartbeats_of_two_are_missing() {
     let [healthy, one, two] = ["healthy", "silent", "silent"].map(Upstream::named);
     let proxy = settings(&healthy)
@@ -73,6 +75,7 @@ fn healthy_one_of_three_serves_all_requests_when_heartbeats_of_two_are_missing()
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn healthy_one_of_three_serves_all_requests_when_two_refuse_connections() {
     let healthy = Upstream::named("healthy");
     let proxy = settings(&healthy)
@@ -83,6 +86,7 @@ fn healthy_one_of_three_serves_all_requests_when_two_refuse_connections() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn healthy_one_of_three_serves_all_requests_when_two_reset_connections() {
     let healthy = Upstream::named("healthy");
     let resetting = || {

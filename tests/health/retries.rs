@@ -146,6 +146,7 @@ fn request_is_not_retried_once_a_response_has_begun() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn silent_backend_is_abandoned_after_per_try_timeout() {
     let (hole, good) = (black_hole(), Upstream::named("good"));
     // The timeout applies to the good backend, too.
@@ -205,6 +206,7 @@ fn post_to_a_silent_backend_gets_504_after_per_try_timeout() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn total_outage_retries_at_most_a_fifth_of_the_requests() {
     const REQUESTS: usize = 2000;
     let (one, two) = (resetting(), resetting());

@@ -108,6 +108,7 @@ fn connect_from(number: usize, to: SocketAddr) -> Wire {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn idle_http_connection_takes_at_most_184_bytes_which_return_when_it_has_gone() {
     let upstream = Upstream::named("ok");
     let settings = Settings::http_to(&[&upstream])

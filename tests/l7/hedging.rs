@@ -92,6 +92,7 @@ fn request_with_a_sticky_cookie_is_not_hedged() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn hedges_count_against_the_retry_budget() {
     let (slow, fast) = (naming("slow", SLOW), naming("fast", Duration::ZERO));
     let proxy = hedged(&[&slow, &fast])

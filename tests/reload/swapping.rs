@@ -66,6 +66,7 @@ fn log_says_what_a_reload_has_changed() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn no_request_fails_while_the_file_changes_under_traffic() {
     let (one, two) = (Upstream::named("1"), Upstream::named("2"));
     let settings = Settings::http_to(&[&one]).workers("2");

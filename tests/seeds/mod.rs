@@ -46,6 +46,6 @@ fn all_seeds_run_and_a_failing_one_fails_the_test() {
     let count = std::cell::Cell::new(0);
     for_seeds("all_seeds", 5, |_| count.set(count.get() + 1));
     assert!(count.get() >= 1);
-    let failed = std::panic::catch_unwind(|| for_seeds("all_seeds", 3, |seed| assert!(seed < 1)));
+    let failed = std::panic::catch_unwind(|| for_seeds("all_seeds", 30, |seed| assert!(seed < 1)));
     assert!(failed.is_err() || std::env::var("WEIR_SEED").is_ok());
 }

@@ -4,16 +4,16 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use weir_fixtures::simulated::is_second_stage;
+
 /// Marks a test that needs a program or a privilege that not every machine has.
 ///
 /// Such a test belongs to the second stage: `cargo test` skips it, `.ci/run` runs it. This call
 /// fails in the first stage even if the program is installed.
 #[track_caller]
 pub fn needs(what: &str) {
-    // Either `--ignored` or `--include-ignored`.
-    let is_second_stage = std::env::args().any(|argument| argument.ends_with("ignored"));
     assert!(
-        is_second_stage,
+        is_second_stage(),
         "this test needs {what}: mark it with #[ignore = \"needs {what}\"], and run it with \
          `cargo test NAME -- --include-ignored`"
     );

@@ -50,6 +50,7 @@ fn changed_files_take_effect_without_losing_a_connection() {
 /// Prints how long it takes to load many certificates and to replace one. The limits apply to an
 /// optimised build.
 #[test]
+#[ignore = "takes a while"]
 fn one_of_many_certificates_is_replaced_at_once() {
     let count = from_env("WEIR_TEST_MANY_CERTIFICATES", 200);
     let upstream = Upstream::named("a");

@@ -45,6 +45,7 @@ fn upgrades_in_a_row_fail_no_request_and_refuse_no_connection() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn reloads_in_a_row_fail_no_request_and_refuse_no_connection() {
     let (reloads, requests) = (
         from_env("WEIR_TEST_RELOADS", 50),

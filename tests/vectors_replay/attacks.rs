@@ -56,6 +56,7 @@ fn begin(attack: &Value, proxy: &Proxy) -> Wire {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn attacks_take_little_memory_and_other_clients_are_served() {
     let upstream = Upstream::named("a");
     let proxy = Settings::http_to(&[&upstream]).with("http2", "{}").start();

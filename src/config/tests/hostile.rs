@@ -55,6 +55,7 @@ fn long_word_has_no_hint_and_is_shortened_in_the_message() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn configuration_with_thousands_of_errors_is_rejected_in_time() {
     let name = |number: usize| format!("{number:030}");
     let strangers = each(1000, |number| {
@@ -91,6 +92,7 @@ fn configuration_with_thousands_of_errors_is_rejected_in_time() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn configuration_with_thousands_of_conditions_is_read_in_time() {
     let list = |text: &str| each(4000, |number| format!("\"{text}{number}\","));
     let routes = format!("host = [{}]\npath = [{}]", list("a"), list("/a"));
@@ -119,6 +121,7 @@ fn configuration_with_thousands_of_conditions_is_read_in_time() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn hostile_file_of_backends_is_rejected_in_time() {
     let unknown = each(200_000, |_| "\"\":0,".to_owned());
     let twice = each(200_000, |_| "\"id\":0,".to_owned());

@@ -1,6 +1,7 @@
 //! Files that must load: those of the repository, and the output of `to_toml`.
 
 use proptest::prelude::*;
+use weir_fixtures::simulated::sweep_size;
 
 use super::*;
 use weir_fixtures::any_file::any_file;
@@ -50,7 +51,7 @@ fn reference_shows_every_default_as_it_is() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(96)))]
 
     #[test]
     fn the_effective_configuration_loads_to_an_equal_one(text in any_file()) {

@@ -288,6 +288,7 @@ async fn flood_of_requests_for_metrics_does_not_delay_others() {
 
 /// Takes ten seconds, the time limit for a request head.
 #[tokio::test]
+#[ignore = "takes a while"]
 async fn request_head_that_comes_byte_by_byte_ends_the_connection() {
     let site = site().await;
     let mut stream = TcpStream::connect(site.address).await.unwrap();

@@ -370,6 +370,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use proptest::prelude::*;
+    use weir_fixtures::simulated::sweep_size;
 
     use super::*;
 
@@ -467,6 +468,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(sweep_size(256)))]
+
         #[test]
         fn documents_differ_only_by_content(before in weights(), now in weights()) {
             let expected = differing(&before, &now);

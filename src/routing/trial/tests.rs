@@ -119,6 +119,7 @@ impl Scenario {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn unchanged_configuration_is_reverted_in_at_most_10_of_1000_trials() {
     let scenario = Scenario {
         clients: 400,
@@ -129,6 +130,7 @@ fn unchanged_configuration_is_reverted_in_at_most_10_of_1000_trials() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn client_with_30_percent_of_requests_and_most_errors_causes_no_more_reverts() {
     let scenario = Scenario {
         clients: 400,

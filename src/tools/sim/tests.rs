@@ -133,6 +133,7 @@ fn a17_joining_the_shortest_queue_leaves_little_waiting() {
 /// Four counts of loads, each shared by 16 workers, give a much better tail latency than 64 workers
 /// that each know only their own.
 #[test]
+#[ignore = "takes a while"]
 fn a18_workers_that_share_their_loads_beat_workers_that_do_not() {
     let text = |view: &str| {
         format!(
@@ -160,6 +161,7 @@ const HALF_SLOW: &str = "warmup = \"5s\"\nduration = \"10s\"\n\
 /// Comparing a few backends is as good as comparing all: the tail latency is at most a tenth
 /// higher.
 #[test]
+#[ignore = "takes a while"]
 fn a_large_group_needs_no_whole_search_for_its_least_loaded() {
     let scenario = load(HALF_SLOW);
     let p99 = |entrant: &Entrant| run(&scenario, entrant, 1).quantile(0.99);
@@ -170,6 +172,7 @@ fn a_large_group_needs_no_whole_search_for_its_least_loaded() {
 
 /// Response times alone show the model which backends are slow.
 #[test]
+#[ignore = "takes a while"]
 fn learned_weights_shorten_the_tail_of_least_connections() {
     let scenario = load(HALF_SLOW);
     let p99 = |model: &str| run(&scenario, &rival(&scenario, model), 1).quantile(0.99);
@@ -180,6 +183,7 @@ fn learned_weights_shorten_the_tail_of_least_connections() {
 /// Each of many nodes has almost no requests in flight, so its own loads say nothing about a
 /// backend; latencies still do.
 #[test]
+#[ignore = "takes a while"]
 fn separate_nodes_each_find_the_slow_backend() {
     let scenario = load(
         "warmup = \"15s\"\nduration = \"10s\"\n[nodes]\ncount = 24\n[traffic]\nload = 0.75\n\
@@ -198,6 +202,7 @@ fn separate_nodes_each_find_the_slow_backend() {
 /// If all nodes follow the same outdated loads, they overload the same backend; two random choices
 /// avoid that.
 #[test]
+#[ignore = "takes a while"]
 fn a19_the_least_of_a_stale_board_is_worse_than_two_choices_of_it() {
     let stale = |model: &str| {
         let mut scenario = queues(100, 0.9, 150);
@@ -306,6 +311,7 @@ fn an_ejection_ends() {
 
 /// With the configured weights, which ignore capacity, half of the backends would be overloaded.
 #[test]
+#[ignore = "takes a while"]
 fn weights_that_move_keep_slow_backends_from_being_overloaded() {
     let mut scenario = load(HALF_SLOW);
     scenario.warmup = 40.0;

@@ -275,13 +275,7 @@ fn key(backend: usize) -> u64 {
 }
 
 fn for_seeds(run: impl Fn(u64)) {
-    for seed in 0..SEEDS {
-        let caught = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run(seed)));
-        if let Err(why) = caught {
-            eprintln!("seed {seed}");
-            std::panic::resume_unwind(why);
-        }
-    }
+    weir_fixtures::simulated::for_seeds("shared_checks", SEEDS, run);
 }
 
 #[test]
@@ -489,6 +483,7 @@ fn node_that_was_stopped_does_not_take_all_seats_at_once() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn node_that_falls_silent_or_returns_affects_only_its_own_backends() {
     let mut world = World::new(50, 200, 3, 1);
     world.until("known", seconds(20), World::know);

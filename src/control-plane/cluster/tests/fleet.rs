@@ -259,6 +259,7 @@ impl Fleet {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn fifty_nodes_with_a_thousand_backends_send_little_traffic() {
     let mut fleet = Fleet::new();
     let found = fleet.until("found", 30, Fleet::is_whole);

@@ -384,6 +384,7 @@ fn node_that_leaves_is_not_reported_dead() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn fifty_nodes_find_each_other_with_few_datagrams() {
     let mut world = World::new(50, NetworkFaults::FAIR, 5);
     let took = world.until("found", seconds(30), World::is_whole);
@@ -405,6 +406,7 @@ fn fifty_nodes_find_each_other_with_few_datagrams() {
 
 /// Each death, and each new generation, makes work for all nodes and so delays more of them.
 #[test]
+#[ignore = "takes a while"]
 fn slow_node_is_not_declared_dead_and_declares_no_other_dead() {
     for delay in [2, 8] {
         let mut world = World::new(10, NetworkFaults::FAIR, delay);
@@ -420,6 +422,7 @@ fn slow_node_is_not_declared_dead_and_declares_no_other_dead() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn node_that_receives_nothing_is_declared_dead_and_its_verdicts_are_soon_ignored() {
     let mut world = World::new(30, NetworkFaults::FAIR, 1);
     world.until("found", seconds(20), World::is_whole);
@@ -448,6 +451,7 @@ fn node_that_resumes_does_not_act_on_an_old_suspicion() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn join_and_change_cost_each_of_fifty_nodes_few_datagrams() {
     let mut world = World::new(50, NetworkFaults::FAIR, 5);
     world.until("found", seconds(30), World::is_whole);

@@ -3,7 +3,7 @@
 
 use std::cell::Cell;
 
-use weir_fixtures::simulated::{SeededRng, for_seeds};
+use weir_fixtures::simulated::{SeededRng, for_seeds, sweep_size};
 use weir_store::{HoldReport, HoldReports};
 
 use super::confirmation::obstacles;
@@ -167,7 +167,7 @@ fn simulated_moves_lose_no_write() {
         lively.set(lively.get() + u32::from(cluster.key().group > 1 && cluster.writes > 1));
     });
     assert!(
-        lively.get() > 500 || std::env::var("WEIR_SEED").is_ok(),
+        lively.get() > sweep_size(500) || std::env::var("WEIR_SEED").is_ok(),
         "{lively:?}"
     );
 }

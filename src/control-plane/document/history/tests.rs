@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
+use weir_fixtures::simulated::sweep_size;
 
 use super::*;
 use crate::{
@@ -93,6 +94,8 @@ impl Stored {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(256)))]
+
     #[test]
     fn changes_that_are_undone_in_reverse_give_the_first_export(
         steps in prop::collection::vec((0..14_u8, 0..3_u8, 0..3_u8), 1..25),
@@ -279,6 +282,7 @@ fn size_of_the_history_is_limited() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn large_changes_are_undone() {
     let map = |first: u32| {
         let entries =

@@ -240,6 +240,7 @@ impl ChangedRules {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use weir_fixtures::simulated::sweep_size;
 
     use super::*;
 
@@ -319,6 +320,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(sweep_size(256)))]
+
         #[test]
         fn writes_lead_from_any_map_to_any_other(before in maps(), now in maps()) {
             let document = |maps: &Option<(Vec<u16>, Option<Vec<u16>>)>| {

@@ -14,7 +14,7 @@ use weir_balance::route::shard::{ShardRule, ShardTarget};
 use weir_balance::table::Table;
 use weir_base::epoch::Epoch;
 use weir_config::Config;
-use weir_fixtures::simulated::{SeededRng, for_seeds};
+use weir_fixtures::simulated::{SeededRng, for_seeds, sweep_size};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
 
@@ -406,7 +406,7 @@ impl Tables {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(96)))]
 
     #[test]
     fn changes_are_validated_like_the_whole_document(

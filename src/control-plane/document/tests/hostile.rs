@@ -4,6 +4,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use weir_fixtures::any_file::any_file;
+use weir_fixtures::simulated::sweep_size;
 use weir_planner::discovered::Discovered;
 use weir_planner::dry_run;
 
@@ -56,7 +57,7 @@ fn replace(inside: &mut Value, number: &mut usize, by: &Value) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(200))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(200)))]
     #[test]
     fn mutated_records_are_rejected_or_planned(
         file in any_file(),

@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use serde_json::json;
 use weir_fixtures::any_file::any_file;
+use weir_fixtures::simulated::sweep_size;
 
 use super::*;
 
@@ -451,7 +452,7 @@ fn records_bring_the_document_back_and_strange_ones_are_rejected() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(96)))]
 
     #[test]
     fn a_file_means_the_same_through_objects(text in any_file()) {

@@ -167,6 +167,7 @@ fn interim_responses_reach_a_client_of_http_1_1_only() {
 
 /// WebDAV servers send 102 every few seconds for as long as an operation takes.
 #[test]
+#[ignore = "takes a while"]
 fn interim_responses_keep_a_request_alive_however_many_they_are() {
     for protocol in ["", "protocol = \"h2\"\n"] {
         let mut world = World::site(1, "", &format!("{protocol}timeouts.response = \"3s\""));

@@ -38,6 +38,7 @@ fn first_request_of_a_client_takes_a_connection_of_its_own_with_safe_reuse() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn busy_connection_is_replaced_at_its_maximum_age() {
     let mut world = World::site(1, "", "connection_age_max = \"5s\"");
     world.backend(1, |_, _| vec![Act::Wait(500_000), reply("x")]);

@@ -68,6 +68,7 @@ fn grow_with_keys(count: usize) {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn workers_together_give_new_backends_their_share() {
     grow_from_8_to_10(2, 1600);
 }

@@ -90,6 +90,7 @@ fn simulated_workers_never_exceed_a_limit_and_lose_nothing() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn busy_workers_do_not_starve_the_requests_of_others() {
     let backend = "backend = [{ address = \"10.0.0.1:80\", requests_max = 1 }]";
     for workers in [2, 4, 8] {

@@ -169,6 +169,7 @@ const BESIDES_MAX: f64 = 0.05;
 
 /// All pairs from 1 to 1,000 members take half a minute, so most of the large ones are left out.
 #[test]
+#[ignore = "takes a while"]
 fn adding_a_member_moves_little_more_than_its_share() {
     for algorithm in ALGORITHMS {
         let grown = |count: usize| {

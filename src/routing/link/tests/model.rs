@@ -351,11 +351,13 @@ impl Worker {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn worker_adopts_tables_as_fast_as_they_are_published() {
     explore(STORY);
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn tables_returned_together_leave_room_for_acknowledgements() {
     explore(HOARDER);
 }
@@ -409,6 +411,7 @@ fn late_check_for_dead_workers_takes_a_stopped_one_for_dead() {
 
 #[test]
 #[should_panic(expected = "room was counted")]
+#[ignore = "takes a while"]
 fn returned_tables_without_a_reserve_leave_no_room_to_acknowledge() {
     explore(Story {
         mutation: Mutation::ReservesNothing,

@@ -3,6 +3,7 @@
 
 use proptest::prelude::*;
 use weir_base::epoch::Epoch;
+use weir_fixtures::simulated::sweep_size;
 use weir_state::{MovedKeys, Target};
 
 use super::*;
@@ -112,7 +113,7 @@ fn differ(old: &[Option<char>], new: &[Option<char>]) -> (usize, usize) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(64)))]
 
     #[test]
     fn ranges_are_measured_exactly(old in integer_rule(), new in integer_rule()) {

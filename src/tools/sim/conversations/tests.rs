@@ -33,6 +33,7 @@ fn run<const N: usize>(text: &str, seconds: f64, names: [&str; N]) -> [CacheFigu
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn agents_are_served_from_the_cache_by_one_node_and_by_four() {
     let names = ["prefix", "known_caches", "prefix, 4 nodes"];
     let [one, known, four] = run(scenario!("agents"), 100.0, names);

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "takes a while"]
 fn failing_backends_cost_no_request_and_the_tail_stays_short() {
     let mut scenario = load(include_str!("../../../../benches/scenarios/target.toml"));
     scenario.duration = 15.0;

@@ -36,6 +36,7 @@ fn the_same_seed_gives_the_same_with_probes_and_gossip() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn probes_shorten_the_tail_where_nodes_see_little() {
     let mut scenario = load(include_str!("../../../../benches/scenarios/probes.toml"));
     (scenario.warmup, scenario.duration) = (4.0, 3.0);

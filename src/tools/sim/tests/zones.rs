@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "takes a while"]
 fn zones_keep_their_requests_with_a_p99_within_15_percent() {
     for (name, percent_max) in [
         ("even", 4),

@@ -174,6 +174,7 @@ impl LimitedCluster {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn half_of_a_small_limit_is_used_with_little_waiting_wherever_the_clients_are() {
     for (nodes, backends, max) in [(3, 8, 2), (10, 4, 4), (50, 4, 4), (50, 16, 1), (50, 1, 16)] {
         for (used, millis) in [(1, 50), (nodes, 50), (nodes, 400)] {
@@ -207,6 +208,7 @@ fn overload_keeps_the_slots_busy_and_starves_no_node() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn thousand_limits_are_spread_over_the_nodes_and_cost_little() {
     for nodes in [3, 10, 50] {
         let mut cluster = LimitedCluster::new(nodes, 1000, 4);

@@ -92,6 +92,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn agent_is_polled_as_often_by_fifty_nodes_as_by_three() {
     for (nodes, seats) in [(1, 3), (3, 3), (5, 3), (50, 3), (50, 1)] {
         let mut world = World::with_agents(nodes, 0, vec!["ready"; 20], seats, 1);

@@ -8,6 +8,7 @@
 use proptest::prelude::*;
 use weir_balance::backends::availability::AvailabilityBits;
 use weir_document::{ObjectPath, Operation, Section};
+use weir_fixtures::simulated::sweep_size;
 
 use super::*;
 
@@ -312,7 +313,7 @@ impl Model {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(96)))]
     #[test]
     fn no_backend_stays_out_for_ever_or_in_against_a_source(
         check in prop::sample::select(vec!["none", "tcp", "http"]),

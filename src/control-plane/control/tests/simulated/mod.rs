@@ -30,7 +30,7 @@ mod world;
 use std::cell::Cell;
 
 use self::world::World;
-use weir_fixtures::simulated::for_seeds;
+use weir_fixtures::simulated::{for_seeds, is_second_stage};
 
 const NAME: &str = "cluster_keeps";
 
@@ -79,8 +79,8 @@ fn cluster_keeps_its_invariants_under_random_faults() {
     });
     let all = sum.get();
     eprintln!("{all:?}");
-    // A test without events would always pass.
-    if std::env::var("WEIR_SEED").is_err() {
+    // A sweep without events would always pass.
+    if is_second_stage() && std::env::var("WEIR_SEED").is_err() {
         assert!(
             all.commits > 15 && all.waited > 8 && all.restarts > 10,
             "{all:?}"
@@ -97,6 +97,7 @@ fn cluster_keeps_its_invariants_under_random_faults() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn same_seed_repeats_the_same_run() {
     let told = storm(3);
     assert_eq!(told, storm(3));

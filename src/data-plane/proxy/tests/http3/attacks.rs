@@ -78,6 +78,7 @@ fn connect_from_elsewhere(world: &mut World) -> QuicCaller {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn address_that_holds_all_handshakes_loses_its_oldest_to_new_clients() {
     let mut world = world_with(1, 1, "tls.handshake_timeout = \"60s\"\nhttp3 = {}");
     for _ in 0..42 {

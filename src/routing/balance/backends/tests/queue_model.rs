@@ -144,6 +144,7 @@ fn serve_together(requests: [TicketRequest; 3], max: u32) -> [bool; 3] {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn every_worker_gets_the_capacity_that_others_release() {
     for last_subqueue in [0, 1] {
         check(move || {
@@ -158,6 +159,7 @@ fn every_worker_gets_the_capacity_that_others_release() {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn displaced_request_learns_of_it_and_takes_no_capacity_with_it() {
     check(|| {
         let requests = [

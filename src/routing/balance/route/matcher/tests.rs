@@ -1,6 +1,7 @@
 //! Tests of the matcher: examples, and a comparison with a naive model.
 
 use proptest::prelude::*;
+use weir_fixtures::simulated::sweep_size;
 
 use super::*;
 use crate::route::shard::key::Plain;
@@ -278,7 +279,7 @@ fn any_path() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(2000)))]
 
     #[test]
     fn matcher_agrees_with_a_naive_model(

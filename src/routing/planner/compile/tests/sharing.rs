@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use std::time::Instant;
+use weir_fixtures::simulated::sweep_size;
 
 use weir_balance::table::Group;
 use weir_config::{GroupConfig, HostPattern, ObjectList, SiteConfig};
@@ -454,7 +455,7 @@ fn groups_that_only_change_places_change_them_in_the_table_too() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(24)))]
     #[test]
     fn next_table_equals_one_compiled_from_nothing(
         changes in prop::collection::vec((0..30_usize, 0..8_usize, 0..60_usize, 0..60_usize), 1..40)

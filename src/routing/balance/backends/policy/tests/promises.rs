@@ -2,6 +2,7 @@
 //! left.
 
 use proptest::prelude::*;
+use weir_fixtures::simulated::sweep_size;
 
 use super::*;
 
@@ -99,7 +100,7 @@ fn group_of_drawn(policy: PolicySettings, all: &[Drawn]) -> (Group, Vec<impl Dro
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(96))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(96)))]
 
     #[test]
     fn every_eligible_backend_is_picked_once_and_no_other(

@@ -62,6 +62,7 @@ fn balls(group: &Group, state: &mut PickState, count: usize) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "takes a while"]
 fn highest_load_agrees_with_balls_into_bins_theory() {
     let highest = |kind, bins, count, seed| {
         let group = even(kind, bins);

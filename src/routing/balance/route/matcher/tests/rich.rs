@@ -258,7 +258,7 @@ fn routes_with_equal_host_and_path_are_distinguished_by_header() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(sweep_size(2000)))]
 
     #[test]
     fn routes_with_conditions_agree_with_a_naive_model(
