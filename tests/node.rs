@@ -162,6 +162,23 @@ fn check_reads_every_file_that_the_configuration_names() {
 }
 
 #[test]
+#[cfg(not(feature = "kubernetes"))]
+fn build_without_kubernetes_says_how_to_get_it() {
+    let (_directory, path) = file(&format!("{}[kubernetes]\n", valid()));
+    let manifests = std::path::Path::new("config/examples/gateway.yaml");
+    for (command, path, code) in [
+        ("check", &*path, 1),
+        ("run", &path, 1),
+        ("import", manifests, 2),
+    ] {
+        let option = (command != "import").then_some("-c");
+        let output = weir().arg(command).args(option).arg(path).output().unwrap();
+        assert_exit(&output, code);
+        assert!(stderr(&output).contains("--features kubernetes"));
+    }
+}
+
+#[test]
 fn check_reads_every_certificate_of_the_directory() {
     let directory = tempfile::tempdir().unwrap();
     let settings = format!(

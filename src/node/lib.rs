@@ -7,6 +7,7 @@
 //! hangs cannot prevent the exit, because every wait for a thread has a time limit.
 
 pub mod demo;
+mod kubernetes;
 mod logs;
 mod surroundings;
 mod user;
@@ -41,7 +42,6 @@ use weir_document::Split;
 use weir_host::admin_paths;
 use weir_host::config_file;
 use weir_host::listen;
-use weir_kubernetes::KubernetesLink;
 use weir_link::connection_dump::{DumpRequester, dump_channel};
 use weir_link::control_side::ControlEnd;
 use weir_link::link;
@@ -98,6 +98,7 @@ pub fn check(file: &Path, print: bool) -> Exit {
         return Exit::Config;
     };
     let mut problems = files_errors(&config);
+    problems.extend(kubernetes::missing_feature(&config));
     problems.extend(named_files::errors(&config));
     problems.extend(CertificateReader::default().errors_in_directory(&config));
     if let Err(error) = user::account_to_assume(&config) {
@@ -293,13 +294,10 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     if claim.is_some() && !are_none(&certificates.errors_in_directory(&initial.config)) {
         return Exit::Config;
     }
-    let (on_ready, _release) = match config.kubernetes.as_ref().map(KubernetesLink::new) {
-        None => (on_ready, None),
-        Some(Ok((link, release))) => {
-            let start: OnReady = Box::new(|node: ReadyNode| link.start(node.handle));
-            (Some(start), Some(release))
-        }
-        Some(Err(error)) => {
+    let (on_ready, _release) = match kubernetes::prepare(&config) {
+        Ok(None) => (on_ready, None),
+        Ok(Some((start, release))) => (Some(start), Some(release)),
+        Err(error) => {
             stderr::print_line(format_args!("error: {error}"));
             return Exit::Config;
         }

@@ -46,6 +46,10 @@ pub use shard_load::{ShardRebalanceArgs, ShardTopArgs};
 pub use sim::Sim;
 pub use trial::{TrialArgs, TrialCommand};
 
+/// What to tell a user who needs Kubernetes, if the build lacks it.
+pub const WITHOUT_KUBERNETES: &str = "this weir was built without Kubernetes; install a package, or \
+     build it with `cargo build --release --features kubernetes`";
+
 /// The exit codes of weir. Scripts and service managers rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

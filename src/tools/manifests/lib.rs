@@ -1,11 +1,10 @@
 //! `weir import` for Kubernetes manifests. It writes no configuration, because weir serves
 //! Ingresses as they are; it reports what would change.
 
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
-use weir_cli::{Exit, ImportArgs, output, stderr};
-use weir_kubernetes::Manifests;
+use weir_cli::{Exit, ImportArgs, stderr};
 
 /// Reports whether the arguments are manifests: YAML or JSON files, directories with them, or `-`.
 #[must_use]
@@ -27,8 +26,22 @@ pub fn run(args: &ImportArgs) -> Exit {
     }
 }
 
+#[cfg(not(feature = "kubernetes"))]
+fn report(_: &ImportArgs) -> Result<bool, String> {
+    Err(format!(
+        "cannot read manifests: {}",
+        weir_cli::WITHOUT_KUBERNETES
+    ))
+}
+
 /// Prints the report; returns whether nothing would change.
+#[cfg(feature = "kubernetes")]
 fn report(args: &ImportArgs) -> Result<bool, String> {
+    use std::io;
+
+    use weir_cli::output;
+    use weir_kubernetes::Manifests;
+
     if args.output.is_some() || args.log.is_some() || args.compare.is_some() {
         return Err("manifests take no options: weir serves them as they are".to_owned());
     }

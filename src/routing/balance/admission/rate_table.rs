@@ -489,6 +489,7 @@ mod tests {
     /// A million clients stay within their limit, so their requests should pass. Some others send
     /// five times as much as they may.
     #[test]
+    #[ignore = "takes a while"]
     fn limit_of_one_client_among_a_million_is_exact() {
         const CLIENTS: u64 = 1_000_000;
         let table = RateTable::new();

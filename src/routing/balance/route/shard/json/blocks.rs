@@ -35,15 +35,15 @@ impl Marks {
         let mut any_strange = u8x16::splat(0);
         for (place, part) in parts.iter().enumerate() {
             let bytes = u8x16::new(*part);
-            let is = |byte: u8| bytes.simd_eq(u8x16::splat(byte));
-            let is_bracket = (bytes | u8x16::splat(0x26)).simd_eq(u8x16::splat(0x7f));
+            let is = |byte: u8| bytes.cmp_eq(u8x16::splat(byte));
+            let is_bracket = (bytes | u8x16::splat(0x26)).cmp_eq(u8x16::splat(0x7f));
             any_strange |= is(b'\\') | up_to(bytes, 0x1f);
-            let put = |bits: u8x16| u64::from(bits.to_bitmask()) << (16 * place);
+            let put = |bits: u8x16| mask(bits) << (16 * place);
             marks.quotes |= put(is(b'"'));
             marks.low |= put(is(b' '));
             marks.structure |= put(is_bracket | is(b':') | is(b','));
         }
-        if any_strange.to_bitmask() != 0 {
+        if mask(any_strange) != 0 {
             (marks.strange, marks.low) = strange_and_low(block);
         }
         marks
@@ -59,17 +59,23 @@ fn strange_and_low(block: &[u8; BLOCK]) -> (u64, u64) {
     let mut low = 0;
     for (place, part) in parts.iter().enumerate() {
         let bytes = u8x16::new(*part);
-        let is_escape = bytes.simd_eq(u8x16::splat(b'\\'));
-        strange |= u64::from((is_escape | up_to(bytes, 0x1f)).to_bitmask()) << (16 * place);
-        low |= u64::from(up_to(bytes, b' ').to_bitmask()) << (16 * place);
+        let is_escape = bytes.cmp_eq(u8x16::splat(b'\\'));
+        strange |= mask(is_escape | up_to(bytes, 0x1f)) << (16 * place);
+        low |= mask(up_to(bytes, b' ')) << (16 * place);
     }
     (strange, low)
+}
+
+/// Returns the highest bit of each byte, that of the first byte in the lowest place.
+#[inline(always)]
+fn mask(bytes: u8x16) -> u64 {
+    u64::from(bytes.move_mask() as u16)
 }
 
 /// Returns all ones in each byte that is at most `byte`.
 #[inline(always)]
 fn up_to(bytes: u8x16, byte: u8) -> u8x16 {
-    bytes.min(u8x16::splat(byte)).simd_eq(bytes)
+    bytes.min(u8x16::splat(byte)).cmp_eq(bytes)
 }
 
 /// An iterator over the tokens of JSON text, up to the first byte that needs the slow path.

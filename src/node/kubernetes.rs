@@ -1,0 +1,28 @@
+//! The link to Kubernetes, which needs the cargo feature `kubernetes`.
+
+use weir_config::Config;
+
+use crate::OnReady;
+
+/// Returns an error if the configuration needs the feature, and this build lacks it.
+pub(crate) fn missing_feature(config: &Config) -> Option<String> {
+    (config.kubernetes.is_some() && !cfg!(feature = "kubernetes"))
+        .then(|| format!("[kubernetes]: {}", weir_cli::WITHOUT_KUBERNETES))
+}
+
+/// Prepares the link, if one is configured. Returns the function that starts it, and a guard to
+/// drop at the end of the process.
+#[cfg(feature = "kubernetes")]
+pub(crate) fn prepare(config: &Config) -> Result<Option<(OnReady, impl Sized + use<>)>, String> {
+    let Some(settings) = &config.kubernetes else {
+        return Ok(None);
+    };
+    let (link, release) = weir_kubernetes::KubernetesLink::new(settings)?;
+    let start: OnReady = Box::new(|node| link.start(node.handle));
+    Ok(Some((start, release)))
+}
+
+#[cfg(not(feature = "kubernetes"))]
+pub(crate) fn prepare(config: &Config) -> Result<Option<(OnReady, ())>, String> {
+    missing_feature(config).map_or(Ok(None), Err)
+}
