@@ -30,7 +30,7 @@ mod haproxy;
 mod imported;
 mod nginx;
 #[allow(dead_code, reason = "the whole-proxy tests use more of it")]
-#[path = "../support/port.rs"]
+#[path = "../e2e/support/port.rs"]
 mod port;
 mod process;
 mod request;

@@ -231,7 +231,7 @@ const WORDS: [(&[&str], &[&str], &str); 5] = [
 ];
 
 /// The tests that the data plane includes by a `path` attribute, since they need both planes.
-const FAILURES: &str = "tests/failures/mod.rs";
+const FAILURES: &str = "tests/incidents/mod.rs";
 
 const COLUMNS_MAX: usize = 100;
 const FOLDER_ENTRIES_MAX: usize = 24;
@@ -282,7 +282,7 @@ const UNSAFE_FILES: [&str; 2] = [
     // Calls libFuzzer.
     "tests/fixtures/fuzz.rs",
     // Installs a seccomp filter in a child, to test weir's error message.
-    "tests/node.rs",
+    "tests/e2e/process.rs",
 ];
 
 /// The number of tuples among the parameters of functions; it may only fall.

@@ -1,4 +1,4 @@
-//! The adaptive limit in a worker. `tests/failures/overload.rs` has whole incidents.
+//! The adaptive limit in a worker. `tests/incidents/overload.rs` has whole incidents.
 
 use std::sync::Arc;
 

@@ -44,7 +44,7 @@ mod http2_backends;
 mod http2_end;
 mod http3;
 mod identity;
-#[path = "../../../../tests/failures/mod.rs"]
+#[path = "../../../../tests/incidents/mod.rs"]
 mod incidents;
 mod inspection;
 mod legacy;

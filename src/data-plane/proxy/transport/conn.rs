@@ -343,7 +343,7 @@ mod tests {
     use crate::tcp::Relay;
 
     /// An HTTP connection takes one entry of the slab; a TCP relay takes an entry for each side,
-    /// and their shared state. `tests/kernel` measures these together with timers and the heap.
+    /// and their shared state. `tests/e2e/kernel` measures these together with timers and the heap.
     #[test]
     fn an_idle_connection_is_small() {
         let entry = size_of::<Conn>() + 8;

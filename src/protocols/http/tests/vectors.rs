@@ -19,7 +19,7 @@ pub(crate) fn read_vectors(file: &str) -> String {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../../..");
     let places = [
         std::env::var("WEIR_VECTORS").unwrap_or_default(),
-        format!("{root}/tests/vectors"),
+        format!("{root}/tests/fixtures/vectors"),
     ];
     places
         .iter()

@@ -261,7 +261,7 @@ fn promtool_accepts_the_alert_rules() {
 #[test]
 #[ignore = "needs promtool"]
 fn alerts_fire_exactly_when_expected() {
-    succeeds(&["test", "rules"], "tests/tuning/alerts.test.yml");
+    succeeds(&["test", "rules"], "tests/e2e/tuning/alerts.test.yml");
 }
 
 #[track_caller]

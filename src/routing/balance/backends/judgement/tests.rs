@@ -1,4 +1,4 @@
-//! The small parts. `tests/failures` has the judgement as a whole, as clients experience it.
+//! The small parts. `tests/incidents` has the judgement as a whole, as clients experience it.
 
 use std::collections::BTreeSet;
 
