@@ -1,7 +1,6 @@
 //! The process as an operator sees it: exit codes, error messages that say what to change, and the
 //! demo from start to exit.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
 #![allow(
     unsafe_code,
     reason = "a child gets a seccomp filter or a limit before it becomes weir"

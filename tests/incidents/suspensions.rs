@@ -91,7 +91,7 @@ fn hang_is_noticed_although_it_keeps_requests_incomplete() {
         node.run_until(10 * SECOND);
         let before = node.reading();
         node.run_until(13 * SECOND);
-        let availability = node.reading().since(&before).availability();
+        let availability = node.reading().since(&before).volume().availability();
         assert_eq!(availability, Some(0.0), "{shape:?}");
     }
 }
@@ -141,7 +141,10 @@ fn streams_that_their_clients_end_beside_quick_responses_suspend_nobody() {
     node.run_until(15 * SECOND);
     assert_eq!((node.alarm, node.avoided.len()), (None, 0));
     assert_eq!(
-        node.reading().since(&Reading::default()).availability(),
+        node.reading()
+            .since(&Reading::default())
+            .volume()
+            .availability(),
         Some(1.0)
     );
 }
@@ -160,7 +163,10 @@ fn short_deadlines_hide_neither_a_hung_backend_nor_an_outage() {
     node.run_until(12 * SECOND);
     let before = node.reading();
     node.run_until(15 * SECOND);
-    assert_eq!(node.reading().since(&before).availability(), Some(0.0));
+    assert_eq!(
+        node.reading().since(&before).volume().availability(),
+        Some(0.0)
+    );
 }
 
 #[test]

@@ -341,7 +341,7 @@ impl Row {
 
         let mut violations = Vec::new();
         if self.traffic != Traffic::Tcp {
-            let reported = node.reading().since(&before).availability();
+            let reported = node.reading().since(&before).volume().availability();
             self.check_reports(&node, 100.0 * reported.unwrap(), &mut violations);
             self.check_timeouts(&node, &mut violations);
         }

@@ -235,6 +235,7 @@ const FAILURES: &str = "tests/incidents/mod.rs";
 
 const COLUMNS_MAX: usize = 100;
 const FOLDER_ENTRIES_MAX: usize = 24;
+const TEST_FOLDERS_MAX: usize = 8;
 const FILE_LINES_MAX: usize = 750;
 const FUNCTION_LINES_MAX: usize = 90;
 
@@ -466,6 +467,15 @@ fn folders_have_few_entries() {
         &breaches,
         "a folder of production code may have at most 24 entries",
     );
+}
+
+#[test]
+fn tests_have_few_folders() {
+    let entries = fs::read_dir(root().join("tests"))
+        .expect("a folder")
+        .flatten();
+    let count = entries.filter(|entry| entry.path().is_dir()).count();
+    assert!(count <= TEST_FOLDERS_MAX, "tests has {count} folders");
 }
 
 #[test]
@@ -788,10 +798,7 @@ fn is_root(path: &str) -> bool {
     let inside = path
         .strip_prefix("tests/")
         .or(path.strip_prefix("benches/"));
-    inside.is_some_and(|inside| {
-        let folders = inside.matches('/').count();
-        folders == 0 || folders == 1 && inside.ends_with("/main.rs")
-    })
+    inside.is_some_and(|inside| inside.ends_with("/main.rs") || inside.starts_with("micro/"))
 }
 
 fn folder_of_children(path: &str) -> String {
@@ -805,9 +812,10 @@ fn folder_of_children(path: &str) -> String {
 
 #[test]
 fn every_sample_configuration_loads() {
-    let samples = ["benches", "config", "tuning"]
+    let mut samples = ["benches", "config", "tuning"]
         .map(|folder| files_below(folder, "toml"))
         .concat();
+    samples.retain(|path| !path.ends_with("Cargo.toml"));
     assert!(!samples.is_empty(), "no sample configuration found");
     let mut breaches = Vec::new();
     for path in samples {

@@ -7,7 +7,7 @@
 //! needed. The store does not interpret its records.
 //!
 //! A commit that was acknowledged survives a kill or a power failure at any instant. One that was
-//! not acknowledged is stored completely or not at all. `src/control-plane/store/tests/kills.rs` kills a writer to verify
+//! not acknowledged is stored completely or not at all. `tests/kills.rs` kills a writer to verify
 //! that.
 
 mod copy;

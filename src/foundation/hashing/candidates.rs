@@ -11,7 +11,9 @@
 //! why it comes last. An exchange tries at most sixteen backends (`policy::TRIED_MAX`), so only a
 //! group in which nearly every backend is full reaches the scan.
 
-use super::key::{STEP, mix, scale};
+use weir_base::splitmix::{STEP, mix};
+
+use super::key::scale;
 
 /// Maximum number of distinct members that the walk offers.
 pub(super) const OFFERED_MAX: usize = 16;

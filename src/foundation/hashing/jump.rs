@@ -20,8 +20,9 @@
 //!
 //! See Lamping and Veach, "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014.
 
+use weir_base::splitmix::{STEP, mix};
+
 use super::candidates::{Course, Walk, count};
-use super::key::{STEP, mix};
 use super::members::{IndexedMember, Member, by_key, indices, unit};
 
 /// Maximum number of buckets of all members together, which take 4 MiB.

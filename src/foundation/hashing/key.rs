@@ -16,19 +16,6 @@ pub fn hash_key(seed: u64, bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(bytes, seed)
 }
 
-/// The step between the values of a sequence: odd, and 2^64 divided by the golden ratio.
-pub(super) const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// Returns the splitmix64 finisher of `value`: a bijection in which every input bit affects every
-/// output bit.
-#[inline]
-#[must_use]
-pub const fn mix(mut value: u64) -> u64 {
-    value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ (value >> 31)
-}
-
 /// Scales `hash` to a number below `places`, in proportion; 0 if `places` is 0.
 #[inline]
 pub(super) const fn scale(hash: u64, places: u32) -> u32 {

@@ -26,7 +26,7 @@ mod tests;
 
 pub use cache::PlacementCache;
 pub use jump::Jump;
-pub use key::{hash_key, mix};
+pub use key::hash_key;
 pub use maglev::Maglev;
 pub use members::Member;
 pub use placement::{Candidates, HashAlgorithm, MemberPlacement};

@@ -21,8 +21,10 @@
 //! See Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load Balancer", 2016, section
 //! 3.4.
 
+use weir_base::splitmix::mix;
+
 use super::candidates::Walk;
-use super::key::{mix, scale};
+use super::key::scale;
 use super::members::{IndexedMember, Member, indices, weighted};
 use super::rows::Rows;
 

@@ -17,8 +17,10 @@
 //! See Thaler and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates", 1998, and for the
 //! logarithmic weights Schindelhauer and Schomaker, "Weighted Distributed Hash Tables", 2005.
 
+use weir_base::splitmix::mix;
+
 use super::candidates::Walk;
-use super::key::{mix, scale};
+use super::key::scale;
 use super::log2::minus_log2;
 use super::members::{IndexedMember, Member, indices, weighted};
 use super::rows::Rows;

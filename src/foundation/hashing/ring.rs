@@ -19,9 +19,9 @@
 //! See Karger et al., "Consistent Hashing and Random Trees: Distributed Caching Protocols for
 //! Relieving Hot Spots on the World Wide Web", 1997.
 
+use weir_base::splitmix::{STEP, mix};
+
 use super::candidates::{Course, Walk, count};
-use super::key::STEP;
-use super::key::mix;
 use super::members::{IndexedMember, Member, indices, unit, weighted};
 
 /// Number of points that a member has for each unit of weight.

@@ -25,11 +25,6 @@ pub fn unix_millis() -> u64 {
     weir_base::time::millis(unix_time())
 }
 
-/// Returns the time since 1970 in milliseconds.
-pub fn unix_millis() -> u64 {
-    unix_micros() / 1000
-}
-
 /// Waits until the deadline; for ever if there is none.
 pub async fn sleep_until_some(deadline: Option<Instant>) {
     match deadline {

@@ -7,7 +7,7 @@
 //! WEIR_CHAOS_MINUTES=60 cargo test --test chaos_cluster -- faults --ignored --nocapture
 //! ```
 //!
-//! tests/README.md lists the other variables. The tests need root, `ip`, `nft`, etcd, keepalived
+//! tests/chaos/README.md lists the other variables. The tests need root, `ip`, `nft`, etcd, keepalived
 //! and a C compiler.
 
 #![allow(

@@ -1,11 +1,6 @@
 //! The manual: its links lead somewhere, and its configurations and commands work. README.md beside
 //! this file has the rules for pages.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "a test fails by panicking, helpers of tests included"
-)]
-
 use std::fs;
 use std::path::Path;
 use std::process::Command;

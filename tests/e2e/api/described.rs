@@ -27,7 +27,10 @@ fn schemathesis_finds_no_deviation_from_the_api_description() {
         &program,
         &[
             "--config-file",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/api/schemathesis.toml"),
+            concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/e2e/api/schemathesis.toml"
+            ),
             "run",
             &description,
             "-H",
@@ -54,7 +57,10 @@ fn generated_client_creates_a_site_and_a_group() {
     let python = cached("WEIR_OPENAPI_PYTHON", "openapi-python-client/bin/python");
     let upstream = Upstream::named("x");
     let proxy = Settings::http_to(&[&upstream]).start();
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/api/generated_client.py");
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/e2e/api/generated_client.py"
+    );
     let url = format!("http://{}", proxy.admin_address());
     run(
         &python,

@@ -10,7 +10,7 @@ from pathlib import Path
 import jsonschema_rs
 
 WEIR = sys.argv[1]
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 
 # Each case adds its lines at one place of this file.
 BASE = """

@@ -63,7 +63,7 @@ fn record(recording: &Recording) {
 
 #[test]
 fn list_of_sticky_secrets_is_unknown_to_release_0_10() {
-    let known = include_str!("0.10.0/vocabulary.txt");
+    let known = include_str!("../../fixtures/recorded/0.10.0/vocabulary.txt");
     for (keys, is_known) in [
         ("sticky.secret = 'a'", true),
         ("sticky.secret = ['a']", false),

@@ -9,7 +9,10 @@ use base64::Engine as _;
 
 /// Reads the cases of one file.
 fn load(file: &str) -> Vec<serde_json::Value> {
-    let path = format!("{}/tests/fixtures/vectors/{file}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!(
+        "{}/tests/fixtures/vectors/{file}",
+        env!("CARGO_MANIFEST_DIR")
+    );
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     text.lines()
         .map(|line| serde_json::from_str(line).unwrap())

@@ -30,7 +30,6 @@ use weir_access_log::{AccessLogOutput, LogTarget};
 use weir_control::health::HealthHandle;
 use weir_control::tables::metadata::TableMetadata;
 use weir_control::tables::publisher::PublishProgress;
-use weir_runtime::clock::unix_millis;
 use weir_store::{Following, Reachability};
 
 /// Maximum number of health transitions returned: the latest ones of all backends together.

@@ -24,7 +24,6 @@ pub(crate) use self::map::MapFocus;
 use self::measurement::CounterReading;
 pub(crate) use self::measurement::TrafficMeasurement;
 use crate::ApiContext;
-use crate::status::unix_millis;
 
 /// Least time between two readings that are kept as the beginning of a later window.
 const KEEP_EVERY: Duration = Duration::from_secs(2);

@@ -23,7 +23,7 @@ use super::pages;
 use super::rpc::read;
 use crate::problem::{bad_request, problem, problem_with, rejected};
 use crate::site_selection::SiteFilter;
-use crate::status::{BackendFilter, backends, unix_millis};
+use crate::status::{BackendFilter, backends};
 use crate::{ApiContext, ClientAddress};
 
 /// Maximum number of backends whose latency histograms can be requested at once.

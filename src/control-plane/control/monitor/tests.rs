@@ -120,7 +120,7 @@ fn requests_stay_in_the_window_for_a_minute_whatever_happens_to_their_site_and_l
         readings.keep(now, 0);
         let rates = readings.last_minute(now);
         assert_eq!(rates.span.as_secs(), second.min(60));
-        assert_eq!(rates.availability(), (second <= 60).then_some(0.0));
+        assert_eq!(rates.volume().availability(), (second <= 60).then_some(0.0));
         let incidents = if second < 20 { 2 } else { 0 };
         assert_eq!(readings.incidents(now).len(), incidents, "{second}");
     }

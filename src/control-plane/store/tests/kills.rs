@@ -5,8 +5,6 @@
 //! older one, so that a partial commit is visible. The file is recreated now and then, so that
 //! kills also hit a store that is being created.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on should panic")]
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write as _};
 use std::path::Path;
@@ -14,7 +12,8 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use weir_fixtures::simulated::sweep_size;
-use weir_store::{Content, Embedded, Revision, Store, Write};
+
+use crate::{Content, Embedded, Revision, Store, Write};
 
 /// Environment variable with the path of the child's store.
 const PATH_VARIABLE: &str = "WEIR_TEST_STORE";
@@ -88,7 +87,7 @@ fn write_until_killed() {
 /// Lets a writer run for a while, kills it, and returns the last acknowledged transaction.
 fn run_and_kill(path: &Path, after: Duration) -> u64 {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "write_until_killed", "--nocapture"])
+        .args(["--exact", "tests::kills::write_until_killed", "--nocapture"])
         .env(PATH_VARIABLE, path)
         .stdout(Stdio::piped())
         .spawn()

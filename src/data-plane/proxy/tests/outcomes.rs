@@ -24,12 +24,12 @@ fn requests_are_unserved_while_they_hang_and_served_if_they_get_a_response_after
         begin(&mut world, "/", Vec::new());
     }
     world.run_for(millis(4500));
-    assert_eq!(rates(&world).availability(), None);
+    assert_eq!(rates(&world).volume().availability(), None);
     world.run_for(millis(2500));
     assert_eq!(rates(&world).hanging(), count);
-    assert_eq!(rates(&world).availability(), Some(0.0));
+    assert_eq!(rates(&world).volume().availability(), Some(0.0));
     world.run_for(millis(5000));
-    assert_eq!(rates(&world).availability(), Some(1.0));
+    assert_eq!(rates(&world).volume().availability(), Some(1.0));
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn stream_or_tunnel_that_its_client_ends_is_served_and_its_latency_ends_with_its
         let request = send(&format!("GET / HTTP/1.1\r\nHost: h\r\n{fields}\r\n\r\n"));
         world.go_on(&client, vec![request, Act::Wait(20_000_000), Act::Reset]);
         world.run_for(millis(15_000));
-        assert_eq!(rates(&world).availability(), None, "{status}");
+        assert_eq!(rates(&world).volume().availability(), None, "{status}");
         world.run_for(millis(10_000));
         assert_eq!(rates(&world).count(OutcomeKind::Served), 1, "{status}");
         assert!(rates(&world).latency.quantiles().max < 10_000, "{status}");
@@ -69,7 +69,7 @@ fn long_polls_and_type_ahead_neither_hang_nor_lower_the_availability() {
         begin(&mut world, "/search", vec![Act::Wait(100_000), Act::Reset]);
         begin(&mut world, "/search", Vec::new());
         world.run_for(millis(800));
-        assert_eq!(rates(&world).availability(), Some(1.0));
+        assert_eq!(rates(&world).volume().availability(), Some(1.0));
         let dump = inquire(&mut world, |reply| {
             Inquiry::Requests(Arc::default(), 1, reply)
         });

@@ -3,7 +3,7 @@
 use super::*;
 use crate::changes::request::Snapshot;
 use crate::tests::etcd_settings;
-use crate::upgrade::{InheritedState, UnsavedChanges};
+use crate::upgrade::UnsavedChanges;
 use weir_base::epoch::Epoch;
 use weir_document::{ObjectPath, Operation, split};
 use weir_fixtures::etcd::EtcdServer;

@@ -1,8 +1,6 @@
 //! The state that a worker keeps for a group between picks.
 
 use weir_base::id::{GroupSlot, WorkerId};
-use weir_hashing::mix;
-
 use weir_base::splitmix::{STEP, mix};
 
 /// The response time assumed for a backend before any was observed in its group (Linkerd's

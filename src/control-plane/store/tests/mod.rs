@@ -1,5 +1,7 @@
 //! The contract of the `Store` trait, tested on every implementation.
 
+mod kills;
+
 use std::sync::Arc;
 
 use super::*;
