@@ -36,6 +36,7 @@ mod v1;
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -63,7 +64,12 @@ use self::streaming_body::PageSlots;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The state that the pages are made from.
-struct ApiContext {
+///
+/// The trait object is for the compiler. Without it, each future of a handler makes it walk through
+/// all types of the node many times over, to prove that they are `Send`.
+struct ApiContext(Box<dyn Deref<Target = ApiSources> + Send + Sync>);
+
+struct ApiSources {
     node: ControlState,
     unsaved: attention::UnsavedObjects,
     traffic: traffic::TrafficMeter,
@@ -80,9 +86,17 @@ struct ApiContext {
     started: SystemTime,
 }
 
+impl Deref for ApiContext {
+    type Target = ApiSources;
+
+    fn deref(&self) -> &ApiSources {
+        &self.0
+    }
+}
+
 impl ApiContext {
     fn new(node: ControlState, detail: BackendDetail) -> ApiContext {
-        ApiContext {
+        let sources = Box::new(ApiSources {
             node,
             unsaved: attention::UnsavedObjects::default(),
             traffic: traffic::TrafficMeter::default(),
@@ -93,7 +107,8 @@ impl ApiContext {
             recent: RecentTraffic::new(),
             hanging: HangingScan::default(),
             started: SystemTime::now(),
-        }
+        });
+        ApiContext(Box::new(sources))
     }
 
     /// Returns why load balancers should send no clients to this node now.
