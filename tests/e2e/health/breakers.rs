@@ -64,12 +64,13 @@ fn ask_until(proxy: &Proxy, what: &str, mut is_so: impl FnMut() -> bool) {
 /// Starts a proxy that ejects the backend `flaky` for `open_time` once it has failed often enough.
 fn beside_flaky(well: &Upstream, flaky: &Flaky, open_time: &str) -> Proxy {
     flaky.ill.store(true, Relaxed);
-    let keys = "error_percent = 40, error_volume = 20, half_open_requests = 3";
+    let keys = "failure_percentage = 40, failure_percentage_request_volume = 20, \
+                half_open_requests = 3";
     Settings::http_to(&[])
         .workers("2")
         .group_with(
-            "breaker",
-            &format!("{{ {keys}, open_time = {open_time:?} }}"),
+            "outlier",
+            &format!("{{ {keys}, base_ejection_time = {open_time:?} }}"),
         )
         .group_with("check", "{ slow_start = \"1m\" }")
         .member(well, "id = \"well\"")
@@ -183,13 +184,12 @@ fn half_open_backend_gets_exactly_the_configured_number_of_probes() {
 
 /// Starts a proxy whose group opens its breaker for `open_time` if this backend does not respond.
 fn with_group_breaker(only: &Upstream, open_time: &str) -> Proxy {
-    let keys = "group_error_percent = 90, half_open_requests = 2";
     Settings::http_to(&[only])
         .access_log("json")
         .group_with("retries", "0")
         .group_with(
             "breaker",
-            &format!("{{ {keys}, open_time = {open_time:?} }}"),
+            &format!("{{ group_error_percent = 90, open_time = {open_time:?} }}"),
         )
         .start()
 }

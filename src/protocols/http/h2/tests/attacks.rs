@@ -1,4 +1,4 @@
-//! Replays the attacks in tests/fixtures/vectors. Each vector states how often its frames are repeated.
+//! Replays the attacks in tests/fixtures/vectors. Each states how often its frames are repeated.
 
 use super::super::frame::HEADER_BYTES;
 use super::*;
