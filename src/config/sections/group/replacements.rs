@@ -24,8 +24,11 @@ pub fn removed_terms() -> impl Iterator<Item = String> {
 pub fn add_replacements(group: &mut JsonTable) {
     let policy = group.get("policy").and_then(Value::as_str);
     let policy = policy.unwrap_or("adaptive").to_owned();
-    if group.get("shadow").is_some_and(|shadow| *shadow != policy) {
-        remove_shadow_settings(group, &policy);
+    let shadow = group.get("shadow").and_then(Value::as_str);
+    for key in settings(shadow.unwrap_or(&policy)) {
+        if !settings(&policy).contains(key) {
+            group.remove(*key);
+        }
     }
     if get(group, "queue.length_max").is_none() {
         copy(group, "queue.requests_max", "queue.length_max");
@@ -64,19 +67,15 @@ pub fn replace_removed_keys(group: &mut JsonTable) {
     }
 }
 
-/// Removes the keys that a group could have only because of its shadow policy.
-fn remove_shadow_settings(group: &mut JsonTable, policy: &str) {
-    if group["shadow"] == "least_request" {
-        group.remove("choices");
+/// Returns the keys that a group may have because it names this policy in `shadow`.
+fn settings(policy: &str) -> &'static [&'static str] {
+    match policy {
+        "adaptive" => &["adaptive", "probe"],
+        "least_request" => &["choices"],
+        "maglev" | "rendezvous" | "ring_hash" => &["bounded_load", "bounded_load_floor", "hash_on"],
+        "prefix" => &["prefix"],
+        _ => &[],
     }
-    group.retain(|key, _| match key.as_str() {
-        "adaptive" | "probe" => policy == "adaptive",
-        "prefix" => policy == "prefix",
-        "bounded_load" | "bounded_load_floor" | "hash_on" => {
-            matches!(policy, "maglev" | "rendezvous" | "ring_hash")
-        }
-        _ => true,
-    });
 }
 
 /// Lets `[group.outlier]` eject backends as `breaker.error_percent` did.

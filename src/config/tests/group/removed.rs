@@ -87,7 +87,13 @@ fn stored_breaker_keeps_the_keys_without_an_exact_replacement() {
     let exported = stored(keys, replace_removed_keys).unwrap();
     assert_eq!(exported.groups[0].fixed_requests_max(), Some(9));
     assert!(exported.warnings.is_empty());
+}
+
+#[test]
+fn removed_key_makes_no_group_valid_that_release_0_10_rejects() {
     for invalid in [
+        "shadow = 'random'\nbounded_load = 150",
+        "policy = 'random'\nshadow = 'maglev'\nprobe.rate = 1",
         "requests_max = 5\nbreaker.requests_max = 9",
         "breaker.requests_max = 0",
         "outlier = 1\nbreaker.error_percent = 40",
