@@ -123,7 +123,7 @@ pub enum OperationError {
     NoMapEntry(ObjectPath, String),
     /// The value does not have the shape of a section.
     #[error("{0}")]
-    Shape(ObjectError),
+    Shape(#[from] ObjectError),
     /// A trial does not cover these objects.
     #[error("{} objects cannot be on trial", .0.len())]
     NotForTrial(Vec<ObjectError>),
@@ -142,7 +142,7 @@ pub(super) fn apply(
     has_time: &dyn Fn() -> bool,
 ) -> Result<Document, OperationError> {
     let mut next = document.clone();
-    let check_time = |op: &Operation| {
+    let check_time = |op: &Operation| -> Result<(), ObjectError> {
         if has_time() {
             return Ok(());
         }
@@ -299,10 +299,10 @@ fn patch(
     };
     merge_patch(&mut value, &patch);
     set(document, path, value, order)?;
-    match parts {
-        Some(parts) => set_parts(document, path, parts),
-        None => Ok(()),
+    if let Some(parts) = parts {
+        set_parts(document, path, parts)?;
     }
+    Ok(())
 }
 
 fn put(
@@ -348,7 +348,7 @@ pub(super) fn put_at(
     path: &ObjectPath,
     mut value: Section,
     order: u32,
-) -> Result<(), OperationError> {
+) -> Result<(), ObjectError> {
     let parts = take_parts(path, &mut value)?;
     take_name(path, &mut value)?;
     set(document, path, value, order)?;
@@ -361,7 +361,7 @@ fn set(
     path: &ObjectPath,
     value: Section,
     order: u32,
-) -> Result<(), OperationError> {
+) -> Result<(), ObjectError> {
     check_settings(path, &value)?;
     let old = document.entries.get(path);
     if let ObjectPath::Group(_) = path {
@@ -412,7 +412,7 @@ fn set_parts(
     document: &mut Document,
     path: &ObjectPath,
     parts: Vec<Section>,
-) -> Result<(), OperationError> {
+) -> Result<(), ObjectError> {
     let Some((key, family)) = child_list(path) else {
         return Ok(());
     };
@@ -494,10 +494,7 @@ pub(super) fn default_route_name(site: &str, index: usize) -> String {
 }
 
 /// Removes the list of backends or routes from a section and returns it, if there is one.
-fn take_parts(
-    path: &ObjectPath,
-    value: &mut Section,
-) -> Result<Option<Vec<Section>>, OperationError> {
+fn take_parts(path: &ObjectPath, value: &mut Section) -> Result<Option<Vec<Section>>, ObjectError> {
     let Some((key, family)) = child_list(path) else {
         return Ok(None);
     };
@@ -536,7 +533,7 @@ fn take_parts(
 }
 
 /// Removes the name from a section: the path already has it, and both must match.
-fn take_name(path: &ObjectPath, value: &mut Section) -> Result<(), OperationError> {
+fn take_name(path: &ObjectPath, value: &mut Section) -> Result<(), ObjectError> {
     let Some(name) = path.name() else {
         return Ok(());
     };
@@ -551,7 +548,7 @@ fn take_name(path: &ObjectPath, value: &mut Section) -> Result<(), OperationErro
 }
 
 /// Rejects keys of the settings that are objects of their own, or belong to the process.
-pub(super) fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), OperationError> {
+pub(super) fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), ObjectError> {
     if *path != ObjectPath::Settings {
         return Ok(());
     }
@@ -572,14 +569,13 @@ pub(super) fn check_settings(path: &ObjectPath, value: &Section) -> Result<(), O
     Ok(())
 }
 
-pub(super) fn misshapen<T>(
+pub(super) fn misshapen<T, E: From<ObjectError>>(
     path: &ObjectPath,
     field: impl Into<String>,
     problem: &str,
     fix: impl Into<String>,
-) -> Result<T, OperationError> {
-    let error = ObjectError::new(path, field, problem, fix);
-    Err(OperationError::Shape(error))
+) -> Result<T, E> {
+    Err(ObjectError::new(path, field, problem, fix).into())
 }
 
 /// Applies a merge patch (RFC 7386).

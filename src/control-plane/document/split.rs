@@ -10,7 +10,9 @@ use weir_config::{SITE_DEFAULTS, SecretSet, Source, WrittenObject, default_certi
 
 use super::file_places::FilePlaces;
 use super::path::{NAME_BYTES_MAX, ObjectPath};
-use super::{Document, Family, HEALTH_KEY, LISTS, Section, apply, mark_secrets, unnamed};
+use super::{
+    Document, Family, HEALTH_KEY, LISTS, ObjectError, Section, apply, mark_secrets, unnamed,
+};
 
 /// Top-level keys of a file that belong to the process.
 pub const PROCESS_KEYS: [&str; 17] = [
@@ -105,7 +107,7 @@ fn split_with_places(
     secrets: &SecretSet,
     objects: Vec<WrittenObject>,
 ) -> Result<Split, String> {
-    let mut split = split_json(file)?;
+    let mut split = split_json(file).map_err(|error| error.to_string())?;
     mark_secrets(&mut split.document, secrets);
     split.document.places = FilePlaces::new(objects);
     Ok(split)
@@ -115,7 +117,7 @@ fn split_with_places(
 ///
 /// # Errors
 /// If a key that takes a list of named sections has any other value.
-pub fn split_json(file: Value) -> Result<Split, String> {
+pub fn split_json(file: Value) -> Result<Split, ObjectError> {
     let mut split = Split::default();
     let mut settings = Section::new();
     for (key, value) in into_section(file).unwrap_or_default() {
@@ -137,17 +139,16 @@ pub fn split_json(file: Value) -> Result<Split, String> {
             let name = section_name(family, &section, order).ok_or_else(|| not_a_list(&key))?;
             // Each error in a part of the object would repeat the name.
             if name.len() > NAME_BYTES_MAX {
-                return Err(format!(
-                    "the name of a {key} has more than {NAME_BYTES_MAX} bytes"
-                ));
+                let problem = format!("has a name of more than {NAME_BYTES_MAX} bytes");
+                return Err(key_error(&key, &problem, "shorten it"));
             }
             let path = family.member(&name);
             put(&mut split.document, &path, section, order)?;
         }
     }
     if let Some(defaults) = settings.remove(SITE_DEFAULTS) {
-        let defaults =
-            into_section(defaults).ok_or_else(|| format!("{SITE_DEFAULTS} is not a section"))?;
+        let defaults = into_section(defaults)
+            .ok_or_else(|| key_error(SITE_DEFAULTS, "is not a section", "write one section"))?;
         let order = split.document.next_order(&Family::Sites);
         let path = Family::Sites.member(SITE_DEFAULTS);
         put(&mut split.document, &path, defaults, order)?;
@@ -165,8 +166,16 @@ fn into_section(value: Value) -> Option<Section> {
     }
 }
 
-fn not_a_list(key: &str) -> String {
-    format!("{key} is not a list of sections with names")
+fn not_a_list(key: &str) -> ObjectError {
+    let fix = format!("write each as [[{key}]], with a name");
+    key_error(key, "is not a list of sections with names", &fix)
+}
+
+fn key_error(key: &str, problem: &str, fix: &str) -> ObjectError {
+    ObjectError {
+        object: None,
+        ..ObjectError::new(&ObjectPath::Settings, key, problem, fix)
+    }
 }
 
 /// Returns the name of a section. A certificate without a name gets a default one.
@@ -181,8 +190,13 @@ fn section_name(family: &Family, section: &Section, order: u32) -> Option<String
     (*family == Family::Certificates).then(|| default_certificate_name(ordered, number))
 }
 
-fn put(to: &mut Document, path: &ObjectPath, value: Section, order: u32) -> Result<(), String> {
+fn put(
+    to: &mut Document,
+    path: &ObjectPath,
+    value: Section,
+    order: u32,
+) -> Result<(), ObjectError> {
     let unnamed = unnamed::find(path, &value);
     to.unnamed.extend(unnamed);
-    apply::put_at(to, path, value, order).map_err(|error| error.to_string())
+    apply::put_at(to, path, value, order)
 }

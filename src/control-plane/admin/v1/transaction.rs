@@ -182,8 +182,7 @@ fn read_operation(operation: OperationBody, number: usize) -> Result<Operation, 
             prune,
             secrets,
         } => {
-            let mut file = split_json(value)
-                .map_err(|problem| field_error(&format!("{field}.value"), problem))?;
+            let mut file = split_json(value)?;
             mark_secrets(&mut file.document, &secrets.into_iter().collect());
             Operation::Merge { file, prune }
         }

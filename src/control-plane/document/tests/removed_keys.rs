@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{Document, Operation, OperationError, Section, split, to_toml, validate};
+use crate::{Document, Operation, OperationError, Section, split, split_json, to_toml, validate};
 
 const FILE: &str = "[[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n\
                     [[site]]\nname = 'web'\ngroup = 'app'\n\
@@ -43,8 +43,10 @@ fn neither_a_change_nor_a_merged_file_may_write_a_removed_key() {
         let error = patched(change).unwrap_err().to_string();
         assert!(error.contains(fix), "{error}");
     }
-    let error = split(&format!("{FILE}queue.requests_max = 7")).unwrap_err();
-    assert!(error.contains("write length_max"), "{error}");
+    let file = json!({"group": [{"name": "app", "queue": {"requests_max": 7}}]});
+    let error = split_json(file).unwrap_err();
+    assert_eq!(error.field, "queue.requests_max");
+    assert_eq!(error.fix, "write length_max");
 }
 
 #[test]

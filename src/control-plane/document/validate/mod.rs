@@ -28,7 +28,7 @@ use crate::shards::shared_map::SharedMap;
 const CHANGED_MAX: usize = 1000;
 
 /// An error in the configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct ObjectError {
     /// `None` if the error is not in an object.
     pub object: Option<ObjectPath>,
