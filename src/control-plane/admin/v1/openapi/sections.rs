@@ -118,6 +118,9 @@ fn section(definition: &Value) -> Value {
             Some(default) => format!("{about}\n\nDefault: `{default}`.").into(),
             None => about.into(),
         };
+        if shown["deprecated"] == true {
+            property["deprecated"] = true.into();
+        }
     }
     if let Some(required) = definition["required"].as_array() {
         // The path of an object has its name.
