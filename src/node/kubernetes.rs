@@ -5,9 +5,15 @@ use weir_config::Config;
 use crate::OnReady;
 
 /// Returns an error if the configuration needs the feature, and this build lacks it.
+#[cfg(not(feature = "kubernetes"))]
 pub(crate) fn missing_feature(config: &Config) -> Option<String> {
-    (config.kubernetes.is_some() && !cfg!(feature = "kubernetes"))
-        .then(|| format!("[kubernetes]: {}", weir_cli::WITHOUT_KUBERNETES))
+    config.kubernetes.as_ref()?;
+    Some(format!("[kubernetes]: {}", weir_cli::WITHOUT_KUBERNETES))
+}
+
+#[cfg(feature = "kubernetes")]
+pub(crate) fn missing_feature(_: &Config) -> Option<String> {
+    None
 }
 
 /// Prepares the link, if one is configured. Returns the function that starts it, and a guard to
@@ -23,6 +29,6 @@ pub(crate) fn prepare(config: &Config) -> Result<Option<(OnReady, impl Sized + u
 }
 
 #[cfg(not(feature = "kubernetes"))]
-pub(crate) fn prepare(config: &Config) -> Result<Option<(OnReady, ())>, String> {
-    missing_feature(config).map_or(Ok(None), Err)
+pub(crate) fn prepare(_: &Config) -> Result<Option<(OnReady, ())>, String> {
+    Ok(None)
 }

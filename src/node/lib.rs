@@ -241,8 +241,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     };
     start_log(&config.log);
     let certificates = CertificateReader::default();
-    // With a store the certificates of the file may not be in use.
-    if config.store.is_none() && !are_none(&certificates.errors(&config)) {
+    if !are_none(&start_errors(&config, &certificates)) {
         return Exit::Config;
     }
     warn_of_exposed_secrets(&config, has_no_dumps);
@@ -320,6 +319,16 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
             Exit::Start
         }
     }
+}
+
+/// Returns the errors that are known before another process is asked to hand over.
+fn start_errors(config: &Config, certificates: &CertificateReader) -> Vec<String> {
+    let mut errors = Vec::from_iter(kubernetes::missing_feature(config));
+    // With a store the certificates of the file may not be in use.
+    if config.store.is_none() {
+        errors.extend(certificates.errors(config));
+    }
+    errors
 }
 
 fn warn_of_exposed_secrets(config: &Config, has_no_dumps: bool) {

@@ -28,6 +28,12 @@ architecture_of() {
 
 is_static() { [[ $(LC_ALL=C readelf --program-headers "$1") != *INTERP* ]]; }
 
+# A package or an image may replace a weir that serves Kubernetes. The binary need not run here.
+require_kubernetes() {
+    ! LC_ALL=C grep -qF 'this weir was built without Kubernetes' "$1" ||
+        fail "$1 lacks Kubernetes: build it with --features kubernetes"
+}
+
 # Copies a binary without its debug information. The names of functions stay, for backtraces and perf.
 copy_stripped() {
     local machine strip=strip

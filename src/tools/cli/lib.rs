@@ -46,7 +46,8 @@ pub use shard_load::{ShardRebalanceArgs, ShardTopArgs};
 pub use sim::Sim;
 pub use trial::{TrialArgs, TrialCommand};
 
-/// What to tell a user who needs Kubernetes, if the build lacks it.
+/// What to tell a user who needs Kubernetes. Only a build that lacks it may contain this text,
+/// because `config/deploy` looks for it.
 pub const WITHOUT_KUBERNETES: &str = "this weir was built without Kubernetes; install a package, or \
      build it with `cargo build --release --features kubernetes`";
 
