@@ -16,7 +16,7 @@ use std::sync::Arc;
 use crate::Config;
 use crate::reader::address::{BackendAddress, HostAddress};
 use crate::reader::declare::Field as _;
-use crate::reader::problem::{ConfigOrigin, KEPT_MAX, Problem, ProblemKind, Reader};
+use crate::reader::problem::{ConfigErrors, ConfigOrigin, KEPT_MAX, Problem, ProblemKind, Reader};
 use crate::reader::references::{
     GroupRef, REMOVE_GROUP, REMOVE_SHARD, ShardRef, unused_group, unused_shard,
 };
@@ -154,7 +154,15 @@ impl Config {
     /// because of an error or because the change affects objects that it does not touch.
     #[must_use]
     pub fn changed(&self, changes: &ObjectChanges<'_>) -> Option<Config> {
-        let index = Option::clone(&self.index)?;
+        self.try_change(changes).ok()
+    }
+
+    /// Does the same as [`Config::changed`].
+    ///
+    /// # Errors
+    /// The first errors in the objects that were read, if those are why a full load is needed.
+    pub fn try_change(&self, changes: &ObjectChanges<'_>) -> Result<Config, Option<ConfigErrors>> {
+        let index = Option::clone(&self.index).ok_or(None)?;
         debug_assert!(
             self.trial.is_none(),
             "a joined configuration is not changed"
@@ -187,42 +195,12 @@ impl Config {
             touched: BTreeSet::new(),
             resized: BTreeSet::new(),
         };
-        let mut written = root.items().iter();
-        if changes.overload.is_some() {
-            next.config.overload = Overload::read(written.next()?, None, &mut reader)?;
-        }
-        for keys in written.by_ref().take(changes.certificates.len()) {
-            next.put_certificate(keys, &mut reader)?;
-        }
-        for keys in written.by_ref().take(changes.groups.len()) {
-            next.put_group(keys, &mut reader)?;
-        }
-        for (changes, keys) in changes.backends.iter().zip(written.by_ref()) {
-            next.change_backends(keys, &changes.removed, &mut reader)?;
-        }
-        for keys in written.by_ref().take(changes.removed_groups.len()) {
-            next.remove_group(keys)?;
-        }
-        let (shards, written) = written.as_slice().split_at(changes.shards.len());
-        next.add_shard_names(shards)?;
-        reader.references = next.index.positions.clone().into();
-        next.put_shards(&changes.shards, shards, &mut reader)?;
-        let (sites, removed) = written.split_at(changes.sites.len());
-        next.change_sites(sites, removed, &mut reader)?;
-        // Whether a shard rule is closed depends on the logins of all sites.
-        let may_close = !(shards.is_empty() && written.is_empty());
-        if may_close && (has_closed_shards(self) || has_closed_shards(&next.config)) {
-            return None;
-        }
-
-        if reader.route_lookups > LOOKUPS_MAX || reader.has_warning(Place::UNCHANGED) {
-            return None;
-        }
-        next.index.regex_bytes = reader.regex_bytes;
-        next.index.route_lookups = reader.route_lookups;
-        let warnings = reader.finish(&root).ok()?;
-        next.check_resized()?;
-        next.finish(&paths[1..], warnings, changes)
+        let applied = next.apply(changes, root.items(), &mut reader);
+        let warnings = reader.finish(&root).map_err(Some)?;
+        applied
+            .and_then(|()| next.check_resized())
+            .and_then(|()| next.finish(&paths[1..], warnings, changes))
+            .ok_or(None)
     }
 
     /// Returns the bytes by which the hash tables are larger than `before`, without discovered
@@ -248,6 +226,49 @@ impl Config {
 }
 
 impl ChangedConfig<'_> {
+    /// Reads the objects of a change, which are `written` in the order of these steps.
+    fn apply(
+        &mut self,
+        changes: &ObjectChanges<'_>,
+        written: &[Value<'_>],
+        reader: &mut Reader<'_>,
+    ) -> Option<()> {
+        let mut written = written.iter();
+        if changes.overload.is_some() {
+            self.config.overload = Overload::read(written.next()?, None, reader)?;
+        }
+        for keys in written.by_ref().take(changes.certificates.len()) {
+            self.put_certificate(keys, reader)?;
+        }
+        for keys in written.by_ref().take(changes.groups.len()) {
+            self.put_group(keys, reader)?;
+        }
+        for (changes, keys) in changes.backends.iter().zip(written.by_ref()) {
+            self.change_backends(keys, &changes.removed, reader)?;
+        }
+        for keys in written.by_ref().take(changes.removed_groups.len()) {
+            self.remove_group(keys)?;
+        }
+        let (shards, written) = written.as_slice().split_at(changes.shards.len());
+        self.add_shard_names(shards)?;
+        reader.references = self.index.positions.clone().into();
+        self.put_shards(&changes.shards, shards, reader)?;
+        let (sites, removed) = written.split_at(changes.sites.len());
+        self.change_sites(sites, removed, reader)?;
+        // Whether a shard rule is closed depends on the logins of all sites.
+        let may_close = !(shards.is_empty() && written.is_empty());
+        if may_close && (has_closed_shards(self.before) || has_closed_shards(&self.config)) {
+            return None;
+        }
+
+        if reader.route_lookups > LOOKUPS_MAX || reader.has_warning(Place::UNCHANGED) {
+            return None;
+        }
+        self.index.regex_bytes = reader.regex_bytes;
+        self.index.route_lookups = reader.route_lookups;
+        Some(())
+    }
+
     fn put_certificate(&mut self, keys: &Value<'_>, reader: &mut Reader<'_>) -> Option<()> {
         let certificate = Arc::new(CertificateConfig::read(keys, None, reader)?);
         certificates::check_ordered([&certificate], &self.config, slice::from_ref(keys), reader);

@@ -21,6 +21,9 @@ use super::discovered::Discovered;
 use super::registry::Registry;
 use super::renames;
 
+/// The memory for a backend in the next version of its group.
+const REBUILT_BACKEND_BYTES: u64 = 1280;
+
 /// The effect of a change.
 pub struct DryRun {
     /// The table after the change. Its slots and counters are not those of the node.
@@ -69,10 +72,72 @@ pub fn run<'s>(
 /// Returns the space that the table of a configuration would take, without compiling it.
 #[must_use]
 pub fn table_space(config: &Config, facts: &Discovered) -> TableSpace {
+    let mut space = group_space(config, facts, config.groups.positioned());
+    space.bytes += config
+        .shards
+        .iter()
+        .map(|rule| rule.table_bytes())
+        .sum::<u64>();
+    space
+}
+
+/// Returns the memory for the groups and hash tables that a change builds while the previous ones
+/// are in use.
+#[must_use]
+pub fn rebuilt_bytes(before: &Config, after: &Config, facts: &Discovered) -> u64 {
+    // A hash table is built from a list of the same size.
+    if before.hash_seed != after.hash_seed {
+        return 2 * table_space(after, facts).bytes;
+    }
+    let replaced = before.groups.objects_not_in(&after.groups);
+    let previous: BTreeMap<_, _> = replaced.map(|group| (&group.name, group)).collect();
+    let rules = after.shards.objects_not_in(&before.shards);
+    let mut hashed: u64 = rules.map(|rule| rule.table_bytes()).sum();
+    let mut backends = 0;
+    let (alike, rehashed): (Vec<_>, Vec<_>) = after
+        .groups
+        .differences(&before.groups)
+        .filter_map(|position| Some((position, after.groups.get(position)?)))
+        .partition(|(_, new)| {
+            previous
+                .get(&new.name)
+                .is_some_and(|old| hash_alike(old, new))
+        });
+    if !alike.is_empty() {
+        backends += group_space(after, facts, alike).backends;
+    }
+    if !rehashed.is_empty() {
+        let space = group_space(after, facts, rehashed);
+        backends += space.backends;
+        hashed += space.bytes;
+    }
+    // A route can give a subset to a group that is unchanged.
+    2 * after.table_growth_since(before).max(hashed) + REBUILT_BACKEND_BYTES * backends as u64
+}
+
+/// Reports whether two versions of a group share their hash tables.
+fn hash_alike(old: &GroupConfig, new: &GroupConfig) -> bool {
+    let mut pairs = old.backends.iter().zip(new.backends.iter());
+    old.policy == new.policy
+        && old.sticky == new.sticky
+        && old.backends_file == new.backends_file
+        && old.backends.len() == new.backends.len()
+        && pairs.all(|(old, new)| {
+            (&old.id, &old.address, old.weight, old.tier, &old.labels)
+                == (&new.id, &new.address, new.weight, new.tier, &new.labels)
+        })
+}
+
+/// Returns the space that the groups at these positions take.
+fn group_space<'c>(
+    config: &Config,
+    facts: &Discovered,
+    groups: impl IntoIterator<Item = (usize, &'c Arc<GroupConfig>)>,
+) -> TableSpace {
     let mut capacity = Capacity::from_config(config);
     let all = capacity.left();
     let mut listed = 0;
-    for (position, group) in config.groups.positioned() {
+    for (position, group) in groups {
         let file = group.backends_file.as_ref();
         let members = file.and_then(|path| facts.members.get(path));
         let mut backends = Vec::new();
@@ -115,10 +180,9 @@ pub fn table_space(config: &Config, facts: &Discovered) -> TableSpace {
         let _ = capacity.take(GroupRef(position), &backends, tiers.len().saturating_sub(1));
     }
     let left = capacity.left();
-    let rules = config.shards.iter().map(|rule| rule.table_bytes());
     TableSpace {
         backends: listed.max(all.backends - left.backends),
-        bytes: all.bytes - left.bytes + rules.sum::<u64>(),
+        bytes: all.bytes - left.bytes,
     }
 }
 
@@ -225,6 +289,26 @@ mod tests {
              sticky = {{ cookie = 'weir', secret = {secret} }}"
         );
         weir_config::load(&text, "weir.toml").unwrap()
+    }
+
+    #[test]
+    fn hash_table_is_new_whenever_its_members_differ() {
+        let config = |keys: &str| {
+            let text = format!(
+                "hash_seed = 1\n[[site]]\ngroup = 'app'\n[[group]]\nname = 'app'\n\
+                 policy = 'maglev'\n[[group.backend]]\naddress = '10.0.0.1:80'\n\
+                 [[group.backend]]\naddress = '10.0.0.2:80'\n{keys}"
+            );
+            weir_config::load(&text, "weir.toml").unwrap()
+        };
+        let before = config("weight = 3");
+        let facts = Discovered::default();
+        let bytes = |keys| rebuilt_bytes(&before, &config(keys), &facts);
+        assert!(bytes("weight = 2") > 2 * table_space(&before, &facts).bytes);
+        assert_eq!(
+            bytes("weight = 3\nrequests_max = 1"),
+            2 * REBUILT_BACKEND_BYTES
+        );
     }
 
     #[test]

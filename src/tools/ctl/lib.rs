@@ -309,7 +309,16 @@ fn send(asking: &NodeOptions, request: &ApiRequest, shape: ResponseFormat) -> Ct
     {
         return print_reply(asking, &request, shape, &reply);
     }
-    print_reply(asking, request, shape, &reply)
+    let ending = print_reply(asking, request, shape, &reply);
+    // A node that cannot spare the memory for its backends can still say what needs attention.
+    if reply.status == 503 && request.target == "/v1/status?backends" {
+        let brief = ApiRequest {
+            target: "/v1/status?groups=false".to_owned(),
+            ..request.clone()
+        };
+        send(asking, &brief, shape);
+    }
+    ending
 }
 
 fn print_reply(

@@ -172,7 +172,10 @@ fn admin_can_repair_a_node_without_memory_to_spare_but_not_copy_its_configuratio
             json!({"operations": [{"op": "undo", "change": "3"}]}),
         ),
         admin.put("/v1/sites/site_defaults", defaults.clone()),
-        admin.patch("/v1/sites/s1", json!({"group": "absent"})),
+        admin.post(
+            "/v1/rpc/add_server",
+            json!({"group": "ring", "server_id": "c", "address": "127.0.0.1:3", "weight": 9999}),
+        ),
         admin.patch(
             "/v1/sites/s1",
             json!({"rate_limit": {"requests": 1, "per": "1s"}}),
@@ -180,6 +183,10 @@ fn admin_can_repair_a_node_without_memory_to_spare_but_not_copy_its_configuratio
     ] {
         assert!(reply.text.contains("MiB of memory"), "{}", reply.text);
         reply.rejected(503);
+    }
+
+    for typo in [json!({"group": "absent"}), json!({"gruop": "app"})] {
+        admin.patch("/v1/sites/s1", typo).rejected(422);
     }
 
     admin.post("/v1/transaction", small).expect(200);
@@ -203,6 +210,34 @@ fn admin_can_repair_a_node_without_memory_to_spare_but_not_copy_its_configuratio
 
     ctl.run("settings set overload.memory_max=1GiB --wait");
     admin.put("/v1/sites/site_defaults", defaults).expect(200);
+}
+
+#[test]
+fn lists_of_backends_and_rebuilt_hash_tables_have_a_budget() {
+    let upstream = Upstream::named("x");
+    let tokens = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &tokens);
+    let admin = proxy.api();
+    let ctl = proxy.ctl();
+    let weight = "/v1/groups/ring/backends/a/weight";
+    let addresses = (0..1000).map(|n| format!("127.0.{}.{}:1", n / 250, 1 + n % 250));
+    let many = json!({"check": false, "backends": Vec::from_iter(addresses)});
+    ctl.run("settings set overload.memory_max=1GiB --wait");
+    admin.put("/v1/groups/many", many).expect(201);
+    admin.put(weight, json!({"weight": 1000})).expect(200);
+    ctl.run("settings set overload.memory_max=32MiB --wait");
+
+    admin.put(weight, json!({"weight": 999})).rejected(503);
+    admin
+        .post("/v1/groups/ring/backends/a/drain", json!({}))
+        .expect(200);
+    for target in ["/v1/status?backends", "/v1/backends"] {
+        admin.get(target).rejected(503);
+    }
+    admin.get("/v1/backends?group=ring").expect(200);
+    let status = ctl.weir(&["ctl", "status"]);
+    assert_eq!(status.code, 1, "{status:?}");
+    assert!(status.out.contains("epoch"), "{status:?}");
 }
 
 #[test]

@@ -24,12 +24,15 @@ use serde_json::json;
 use tokio::runtime;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::{Instant, sleep_until};
+use weir_balance::admission::memory_reserve::reserve_bytes;
 use weir_base::limits::ADMIN_CONNECTIONS_MAX;
 use weir_config::{AdminRole, Overload};
+use weir_control::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 use weir_control::process::CpuDeadline;
+use weir_document::Operation;
 use weir_runtime::process::memory;
 use weir_runtime::process::resource_usage::MemoryUsage;
-use weir_runtime::task::spawn_blocking;
+use weir_runtime::task::{spawn, spawn_blocking};
 
 use crate::ApiContext;
 use crate::access::ApiUser;
@@ -104,8 +107,8 @@ struct RoleTurn {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct MemoryRoom {
     limit: u64,
-    /// The bytes that can be taken before the first action against overload begins.
-    free: u64,
+    /// The bytes that the requests of all roles may take together.
+    spare: u64,
 }
 
 /// The reason why a request is not carried out.
@@ -259,21 +262,43 @@ impl Budget {
         }
     }
 
-    /// Charges all memory that the request may still take, for work that the control loop does.
-    /// Returns `None` if the node has no limit.
-    pub(crate) fn take_rest(&self) -> Option<u64> {
-        let mut spending = self.0.spending.lock();
-        let Some(turn) = &spending.turn else {
-            return self.latest_room().map(|_| SMALL_BYTES);
-        };
-        let rest = turn.room?.saturating_sub(spending.total);
-        spending.total += rest;
-        Some(rest)
+    /// Sends a change to the control loop. That makes it even if the client leaves, so the turn of
+    /// the request lasts until then.
+    pub(crate) async fn submit(
+        &self,
+        ops: Vec<Operation>,
+        mut conditions: ChangeConditions,
+    ) -> Result<AppliedChange, ChangeError> {
+        let handle = self.0.sources.node.handle.clone();
+        if !self.has_turn() {
+            // Most changes are small, and so need not wait for a turn.
+            conditions.spare_bytes = self.latest_room().map(MemoryRoom::without_turn);
+            match handle.change(ops.clone(), conditions.clone()).await {
+                Err(ChangeError::Memory { .. }) => self.take_turn().await,
+                done => return done,
+            }
+        }
+        conditions.spare_bytes = self.take_rest();
+        let budget = self.clone();
+        let changing = spawn(async move {
+            let done = handle.change(ops, conditions).await;
+            drop(std::mem::take(&mut *budget.0.spending.lock()));
+            done
+        });
+        match changing.await.unwrap_or(Err(ChangeError::Ending)) {
+            Err(ChangeError::Memory { errors, .. }) if !errors.is_empty() => {
+                Err(ChangeError::Invalid(errors))
+            }
+            done => done,
+        }
     }
 
-    /// Ends the turn before the response, because the memory of the request is free again.
-    pub(crate) fn end_turn(&self) {
-        drop(std::mem::take(&mut *self.0.spending.lock()));
+    /// Charges all memory that the turn has left. Returns `None` if the node has no limit.
+    fn take_rest(&self) -> Option<u64> {
+        let mut spending = self.0.spending.lock();
+        let rest = spending.turn.as_ref()?.room?.saturating_sub(spending.total);
+        spending.total += rest;
+        Some(rest)
     }
 
     /// Charges memory that is due to the content of the request, after waiting for a turn if that
@@ -284,6 +309,18 @@ impl Budget {
             self.take_turn_if_limited().await;
         }
         self.charge(bytes, 0)
+    }
+
+    /// Charges memory that is due to the size of the node. Without a memory limit, no request waits
+    /// for that.
+    pub(crate) async fn reserve_configured(&self, bytes: u64) -> Result<(), OverBudget> {
+        if self
+            .latest_room()
+            .is_some_and(|room| bytes > room.without_turn())
+        {
+            self.take_turn().await;
+        }
+        self.charge(0, bytes)
     }
 
     /// Charges memory to a request that has its turn: its `own`, and what any request would take
@@ -419,25 +456,51 @@ impl Drop for Spending {
 impl MemoryRoom {
     /// Returns `None` if the memory of the node has no limit.
     fn new(limits: &Overload, usage: MemoryUsage) -> Option<MemoryRoom> {
-        let own = (usage.resident, limits.memory_max.map_or(0, |bytes| bytes.0));
-        [own, usage.cgroup]
-            .into_iter()
-            .filter(|(_, limit)| *limit > 0)
-            .map(|(used, limit)| MemoryRoom {
-                limit,
-                free: (limit / 100 * u64::from(limits.first_action_at())).saturating_sub(used),
-            })
+        let own = limits
+            .memory_max
+            .map(|limit| MemoryRoom::under(limit.0, usage.resident, limits));
+        let (used, limit) = usage.cgroup;
+        let cgroup = (limit > 0).then(|| {
+            let spare = MemoryRoom::under(limit, used, limits).spare;
+            // Beyond this limit the kernel kills the process.
+            let spare = spare.min(limit.saturating_sub(used));
+            MemoryRoom { limit, spare }
+        });
+        own.into_iter()
+            .chain(cgroup)
             .reduce(|own, cgroup| MemoryRoom {
                 limit: own.limit.min(cgroup.limit),
-                free: own.free.min(cgroup.free),
+                spare: own.spare.min(cgroup.spare),
             })
     }
 
-    /// Returns the memory for a request. The shares of the roles add up to what is free. A little
-    /// is granted even in an overload, when the API is needed most.
+    /// Returns the room below the first action against overload. A sixteenth of the limit is
+    /// granted even in an overload, when the API is needed most, but never so much that the node
+    /// would begin to abort or reject clients.
+    fn under(limit: u64, used: u64, limits: &Overload) -> MemoryRoom {
+        let level = |percent: u32| limit / 100 * u64::from(percent);
+        let free = level(limits.first_action_at()).saturating_sub(used);
+        let harmful = [
+            Some(limit - reserve_bytes(limit)),
+            limits.reject_at.map(level),
+        ];
+        let spare = harmful
+            .into_iter()
+            .filter_map(|level| level?.checked_sub(used))
+            .fold(free.max(limit / 16), u64::min);
+        MemoryRoom { limit, spare }
+    }
+
+    /// Returns the memory that is so small a part of the room that no request waits for it.
+    fn without_turn(self) -> u64 {
+        (self.spare / (8 * ADMIN_CONNECTIONS_MAX as u64)).max(SMALL_BYTES)
+    }
+
+    /// Returns the memory for a request. Small ones are always served, so that the limit can be
+    /// raised.
     fn share(self, role: AdminRole) -> u64 {
         let sixths = if role == AdminRole::Admin { 4 } else { 1 };
-        self.free.max(self.limit / 16) * sixths / 6
+        (self.spare / 6 * sixths).max(SMALL_BYTES)
     }
 }
 

@@ -92,24 +92,27 @@ async fn unread_responses_of_a_role_are_limited() {
 #[test]
 fn room_ends_where_the_tightest_limit_begins_to_affect_clients() {
     let limits = Overload {
-        memory_max: Some(weir_config::Bytes(3200)),
+        memory_max: Some(weir_config::Bytes(3200 * MIB)),
         ..Overload::default()
     };
-    for (resident, cgroup, admin, viewer) in [
-        (920, (0, 0), 1200, 300),
-        (920, (250, 1000), 400, 100),
-        (920, (84_000, 100_000), 666, 166),
-        (3000, (0, 0), 133, 33),
-    ] {
+    let room = |resident, used, limit| {
         let usage = MemoryUsage {
-            resident,
-            cgroup,
+            resident: resident * MIB,
+            cgroup: (used * MIB, limit * MIB),
             stall: 0,
         };
-        let room = MemoryRoom::new(&limits, usage).unwrap();
-        assert_eq!(room.share(AdminRole::Admin), admin);
-        assert_eq!(room.share(AdminRole::Viewer), viewer);
-    }
+        MemoryRoom::new(&limits, usage).unwrap()
+    };
+    assert_eq!(room(920, 0, 0).share(AdminRole::Admin), 1200 * MIB);
+    assert_eq!(room(920, 0, 0).share(AdminRole::Viewer), 300 * MIB);
+    assert_eq!(room(920, 250, 1000).spare, 600 * MIB);
+    // The first action begins at 2,720 MiB, the reserve at 3,000, and rejecting at 3,040.
+    assert_eq!(room(2750, 0, 0).spare, 200 * MIB);
+    assert_eq!(room(2990, 0, 0).spare, 10 * MIB);
+    assert_eq!(room(3030, 0, 0).spare, 10 * MIB);
+    assert_eq!(room(3040, 0, 0).share(AdminRole::Viewer), SMALL_BYTES);
+    assert_eq!(room(3190, 0, 0).spare, 200 * MIB);
+    assert_eq!(room(920, 990, 1000).spare, 10 * MIB);
     assert_eq!(
         MemoryRoom::new(&Overload::default(), MemoryUsage::default()),
         None

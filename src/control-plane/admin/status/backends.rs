@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use weir_balance::table::{Backend, Group};
+use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::BackendSlot;
 use weir_config::BackendAddress;
 use weir_control::changes::request::Snapshot;
@@ -16,6 +16,11 @@ use weir_telemetry::quantiles::Buckets;
 
 use super::latency;
 
+/// The memory for the health of any backend, for a selected one, and for its histogram.
+const BRIEF_BYTES: usize = 256;
+const BACKEND_BYTES: usize = 1536;
+const HISTOGRAM_BYTES: usize = 32 << 10;
+
 /// Selects backends.
 #[derive(Debug, Default)]
 pub(crate) struct BackendFilter {
@@ -28,6 +33,24 @@ pub(crate) struct BackendFilter {
 }
 
 impl BackendFilter {
+    /// Returns the memory for a response with the selected backends.
+    pub(crate) fn response_bytes(&self, table: &Table) -> u64 {
+        let mut bytes = HISTOGRAM_BYTES * self.latency.len();
+        for group in table.whole_groups() {
+            bytes += BRIEF_BYTES * group.backends.len();
+            if self.has_group(&group.name) {
+                let backends = group.backends.iter();
+                bytes +=
+                    BACKEND_BYTES * backends.filter(|backend| self.has_backend(backend)).count();
+            }
+        }
+        bytes as u64
+    }
+
+    fn has_group(&self, name: &str) -> bool {
+        self.group.as_deref().is_none_or(|wanted| wanted == name)
+    }
+
     /// One address of a name can be selected by itself.
     fn has_backend(&self, backend: &Backend) -> bool {
         self.id.as_deref().is_none_or(|wanted| {
@@ -36,8 +59,7 @@ impl BackendFilter {
     }
 
     fn has_name(&self, group: &str, id: &str) -> bool {
-        self.group.as_deref().is_none_or(|wanted| wanted == group)
-            && self.id.as_deref().is_none_or(|wanted| wanted == id)
+        self.has_group(group) && self.id.as_deref().is_none_or(|wanted| wanted == id)
     }
 }
 
@@ -52,11 +74,7 @@ pub(crate) fn backends(
     let entries = view.backends();
     let mut shown = Vec::new();
     for group in view.table.whole_groups() {
-        if filter
-            .group
-            .as_deref()
-            .is_some_and(|wanted| wanted != &*group.name)
-        {
+        if !filter.has_group(&group.name) {
             continue;
         }
         let family = Family::Backends(group.name.clone());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::{ConnectInfo, FromRequestParts, Path, Query, State};
+use axum::extract::{ConnectInfo, Extension, FromRequestParts, Path, Query, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -21,6 +21,7 @@ use super::objects::tagged;
 use super::openapi::Component;
 use super::pages;
 use super::rpc::read;
+use crate::budget::Budget;
 use crate::problem::{bad_request, problem, problem_with, rejected};
 use crate::site_selection::SiteFilter;
 use crate::status::{BackendFilter, backends};
@@ -130,8 +131,15 @@ fn slots(text: &str) -> Option<Vec<BackendSlot>> {
 
 pub(super) async fn list(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     BackendParams { filter, .. }: BackendParams,
 ) -> Response {
+    if let Err(over) = budget
+        .reserve_configured(filter.response_bytes(&sources.table()))
+        .await
+    {
+        return over.into();
+    }
     let snapshot = sources.node.handle.snapshot();
     let path = filter
         .group
@@ -148,6 +156,7 @@ pub(super) async fn list(
 
 pub(super) async fn show(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     Path(id): Path<String>,
     BackendParams { filter, .. }: BackendParams,
 ) -> Response {
@@ -155,6 +164,12 @@ pub(super) async fn show(
         id: Some(id),
         ..filter
     };
+    if let Err(over) = budget
+        .reserve_configured(filter.response_bytes(&sources.table()))
+        .await
+    {
+        return over.into();
+    }
     let health = sources.node.handle.health();
     let details = selected(&sources, &filter)
         .into_iter()

@@ -24,7 +24,6 @@ use weir_document::{
     keys_set_by,
 };
 use weir_host::config_file::CONFIG_BYTES_MAX;
-use weir_runtime::task::spawn;
 use weir_trial::PERCENT_MAX;
 
 use super::shortcuts::reject_two_writers;
@@ -338,41 +337,9 @@ impl ChangeParams {
         self.check_trial(sources, &ops).await?;
         let removed = removed_by(&ops);
         let set_keys = keys_set_by(&ops);
-        let done = self.submit(sources, ops, conditions).await;
+        let done = self.budget.submit(ops, conditions).await;
         let made = self.made(sources, done, &removed).await?;
         Ok(Made { set_keys, ..made })
-    }
-
-    /// Sends a change to the control loop. That makes it even if the client leaves, so the turn of
-    /// the request lasts until then.
-    pub(super) async fn submit(
-        &self,
-        sources: &ApiContext,
-        ops: Vec<Operation>,
-        mut conditions: ChangeConditions,
-    ) -> Result<AppliedChange, ChangeError> {
-        conditions.spare_bytes = self.budget.take_rest();
-        if !self.budget.has_turn() {
-            // Most changes are small, and so need not wait for a turn.
-            match sources
-                .node
-                .handle
-                .change(ops.clone(), conditions.clone())
-                .await
-            {
-                Err(ChangeError::Memory { .. }) => self.budget.take_turn().await,
-                done => return done,
-            }
-            conditions.spare_bytes = self.budget.take_rest();
-        }
-        let handle = sources.node.handle.clone();
-        let budget = self.budget.clone();
-        let changing = spawn(async move {
-            let done = handle.change(ops, conditions).await;
-            budget.end_turn();
-            done
-        });
-        changing.await.unwrap_or(Err(ChangeError::Ending))
     }
 
     /// Returns the response to a change that was rejected. It would have removed these objects.

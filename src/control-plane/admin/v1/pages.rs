@@ -2,7 +2,7 @@
 //! description of the API.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use axum::extract::{Extension, State};
 use axum::http::{StatusCode, header};
@@ -25,12 +25,26 @@ use crate::budget::Budget;
 use crate::problem::problem;
 use crate::{ApiContext, respond, status};
 
+/// The memory for a group in the status.
+const GROUP_BYTES: u64 = 1024;
+
+/// The memory for making the description of the API.
+const DESCRIPTION_BYTES: u64 = 12 << 20;
+
 pub(super) async fn status(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     params: BackendParams,
 ) -> Response {
     let backends = params.is_listed.then_some(&params.filter);
+    let mut bytes = backends.map_or(0, |filter| filter.response_bytes(&sources.table()));
+    if params.has_groups {
+        bytes += GROUP_BYTES * sources.table().whole_groups().count() as u64;
+    }
+    if let Err(over) = budget.reserve_configured(bytes).await {
+        return over.into();
+    }
     let mut status = status::status(&sources, backends, params.sites.as_ref()).await;
     if !params.has_groups {
         status.groups.clear();
@@ -43,9 +57,14 @@ pub(super) async fn status(
 
 pub(super) async fn monitor(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(query): QueryParams<MonitorQuery>,
 ) -> Response {
-    json(&sources.node.monitor.page(&query, sources.system()))
+    let monitor = &sources.node.monitor;
+    if let Err(over) = budget.reserve_configured(monitor.page_bytes(&query)).await {
+        return over.into();
+    }
+    json(&monitor.page(&query, sources.system()))
 }
 
 /// Hashes the hashes of configurations again, with a key of this process. They cover the secrets,
@@ -137,9 +156,15 @@ pub(super) async fn export(
     }
 }
 
-pub(super) async fn openapi() -> Response {
-    static TEXT: LazyLock<String> = LazyLock::new(|| super::description().to_string());
-    respond(StatusCode::OK, "application/json", TEXT.as_str())
+pub(super) async fn openapi(Extension(budget): Extension<Budget>) -> Response {
+    static TEXT: OnceLock<String> = OnceLock::new();
+    if TEXT.get().is_none()
+        && let Err(over) = budget.reserve_configured(DESCRIPTION_BYTES).await
+    {
+        return over.into();
+    }
+    let text = TEXT.get_or_init(|| super::description().to_string());
+    respond(StatusCode::OK, "application/json", text.as_str())
 }
 
 /// Returns a response with a body that was made from the configuration of an epoch.

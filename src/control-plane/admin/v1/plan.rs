@@ -13,7 +13,7 @@ use serde_json::Value;
 use weir_balance::table::Table;
 use weir_config::{AdminRole, Config};
 use weir_control::changes::request::{ChangeConditions, ChangeError, Snapshot};
-use weir_document::footprint::{Footprint, charge_change, undo_bytes};
+use weir_document::footprint::{Footprint, Unaffordable, charge_change, undo_bytes};
 use weir_document::{
     CheckedDocument, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section,
     check_moves, hide_past_values, require_effect, require_open_routes, validate_change,
@@ -151,7 +151,13 @@ fn try_out(
             "no table published yet",
         ))
     })?;
-    charge_objects(budget, &snapshot.document, before, document)?;
+    charge_objects(budget, &snapshot.document, before, document).map_err(|over| {
+        if over.errors.is_empty() {
+            over.reason.into()
+        } else {
+            reject(ChangeError::Invalid(over.errors))
+        }
+    })?;
     let on_trial = applied.conditions.trial.and_then(|_| document.on_trial());
     let planned = on_trial.as_ref().unwrap_or(document);
     let after = validated(snapshot, before, &applied, on_trial.as_ref()).map_err(reject)?;
@@ -187,7 +193,7 @@ fn charge_objects(
     before: &Document,
     config: &Config,
     after: &Document,
-) -> Result<(), OverBudget> {
+) -> Result<(), Unaffordable<OverBudget>> {
     if budget.is_unlimited() {
         return Ok(());
     }

@@ -89,10 +89,10 @@ pub(super) async fn add_server(
     if let Err(rejection) = params.check_trial(&sources, &put).await {
         return rejection;
     }
-    let conditions = params.conditions(std::slice::from_ref(&path));
-    let added = handle
-        .add_server_at(&path, &address, weight, conditions)
-        .await;
+    let mut conditions = params.conditions(std::slice::from_ref(&path));
+    conditions.absent.push(path.clone());
+    let added = params.budget.submit(put.into(), conditions).await;
+    let added = handle.accept_identical(added, &address, weight);
     if let Err(ChangeError::Exists(path)) = &added {
         let detail = format!("{path} already exists with a different address or weight");
         return problem(StatusCode::CONFLICT, &detail);
@@ -114,8 +114,7 @@ pub(super) async fn remove_server(
         return rejection;
     }
     let conditions = params.conditions(std::slice::from_ref(&path));
-    let handle = &sources.node.handle;
-    let removed = handle.remove_server_at(&path, conditions).await;
+    let removed = params.budget.submit(delete.into(), conditions).await;
     respond(&sources, &params, None, removed).await
 }
 

@@ -9,6 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use weir_cluster::PeerStatus;
 use weir_control::changes::request::ChangeConditions;
+use weir_document::footprint::restore_bytes;
 use weir_document::{ChangeAuthor, Damage};
 use weir_store::StoreError;
 
@@ -16,6 +17,7 @@ use super::objects::{PathBody, tagged};
 use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::problem::{problem, rejected};
 
 #[derive(JsonSchema, Serialize)]
@@ -26,14 +28,23 @@ pub(super) struct RestoredStore {
 pub(super) async fn restore(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
+    Extension(budget): Extension<Budget>,
     _: NoTrial,
 ) -> Response {
-    if Damage::closes_all_listeners(&sources.node.handle.snapshot().document) {
+    let snapshot = sources.node.handle.snapshot();
+    if Damage::closes_all_listeners(&snapshot.document) {
         let detail = "this node serves nothing; write the damaged settings or listeners first";
         return problem(StatusCode::CONFLICT, detail);
     }
+    if sources.node.store.following.is_some()
+        && let Err(over) = budget
+            .reserve_configured(restore_bytes(&snapshot.document))
+            .await
+    {
+        return over.into();
+    }
     let Some(restoring) = sources.node.restore_store() else {
-        return repair_local_store(&sources, &user).await;
+        return repair_local_store(&sources, &user, &budget).await;
     };
     match restoring.await {
         Ok(revision) => tagged(
@@ -55,9 +66,8 @@ pub(super) async fn restore(
     }
 }
 
-async fn repair_local_store(sources: &ApiContext, user: &ApiUser) -> Response {
-    let handle = &sources.node.handle;
-    if handle.snapshot().document.damage.count() == 0 {
+async fn repair_local_store(sources: &ApiContext, user: &ApiUser, budget: &Budget) -> Response {
+    if sources.node.handle.snapshot().document.damage.count() == 0 {
         let detail = "this node has no store in etcd, and no damaged records";
         return problem(StatusCode::CONFLICT, detail);
     }
@@ -65,7 +75,7 @@ async fn repair_local_store(sources: &ApiContext, user: &ApiUser) -> Response {
         restores: true,
         ..ChangeAuthor::user(&*user.name).into()
     };
-    match handle.change(Vec::new(), conditions).await {
+    match budget.submit(Vec::new(), conditions).await {
         Ok(done) => tagged(
             StatusCode::OK,
             done.after.epoch,

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::footprint::charge_change;
+use weir_document::footprint::{Unaffordable, charge_change};
 use weir_document::{
     Damage, Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
 };
+use weir_planner::dry_run::rebuilt_bytes;
 use weir_runtime::clock::unix_time;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_store::Revision;
@@ -133,17 +134,22 @@ fn evaluate(
         .document
         .changed_while(&request.ops, unix_time(), &has_time)?;
     request.conditions.check_role(&before.document, &changed)?;
+    let spare_bytes = request.conditions.spare_bytes;
+    let spare = spare_bytes.unwrap_or(u64::MAX);
     let mut needed = 0;
     let mut charge = |bytes| {
         needed += bytes;
-        match request.conditions.spare_bytes {
-            Some(spare) if needed > spare => Err(ChangeError::Memory { needed, spare }),
-            _ => Ok(()),
-        }
+        if needed > spare { Err(needed) } else { Ok(()) }
     };
-    if request.conditions.spare_bytes.is_some() {
-        let table_bytes = charge_change(&before.document, &before.config, &changed, &mut charge)?;
-        charge(table_bytes)?;
+    let over_budget = |over: Unaffordable<u64>| ChangeError::Memory {
+        needed: over.reason,
+        spare,
+        errors: over.errors,
+    };
+    let mut table_bytes = 0;
+    if spare_bytes.is_some() {
+        table_bytes = charge_change(&before.document, &before.config, &changed, &mut charge)
+            .map_err(over_budget)?;
     }
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
@@ -178,9 +184,11 @@ fn evaluate(
         request
             .conditions
             .check_tables(before.served(), after.served(), &snapshot.facts)?;
+        if spare_bytes.is_some() {
+            let rebuilt = rebuilt_bytes(before.served(), after.served(), &snapshot.facts);
+            charge(table_bytes + rebuilt).map_err(|needed| over_budget(needed.into()))?;
+        }
     }
-    // A hash table is built from a list of the same size.
-    charge(2 * after.config.table_growth_since(&before.config))?;
     let force = request.conditions.force;
     check_moves(before.checked(), after.checked(), &request.ops, force)?;
     if request.conditions.trial.is_some() {

@@ -231,12 +231,17 @@ pub enum ChangeError {
     /// The change may take more memory than its conditions allow.
     #[error(
         "the change may need {} MiB of memory or more, but this node can spare only {} MiB for \
-         this role; a change that has an error or affects all sites needs a copy of the whole \
-         configuration; correct or divide it, or raise the memory limit",
+         this role; a change that conflicts with other objects or affects all sites needs a copy \
+         of the whole configuration; correct or divide it, or raise the memory limit",
         needed.div_ceil(1 << 20),
         spare >> 20
     )]
-    Memory { needed: u64, spare: u64 },
+    Memory {
+        needed: u64,
+        spare: u64,
+        /// The errors that were found before the memory ran out.
+        errors: Vec<ObjectError>,
+    },
     /// No group has a backend with this id.
     #[error("no group has a server {0}")]
     NoBackend(String),
@@ -309,11 +314,11 @@ impl ChangeError {
             | ChangeError::NotAt(_)
             | ChangeError::Trial(_)
             | ChangeError::Undo(_) => true,
+            ChangeError::Memory { errors, .. } => !errors.is_empty(),
             ChangeError::Busy
             | ChangeError::Conflict(_)
             | ChangeError::Ending
             | ChangeError::HandingOver
-            | ChangeError::Memory { .. }
             | ChangeError::Store(_)
             | ChangeError::Stuck(_) => false,
         }

@@ -100,20 +100,17 @@ impl Handle {
         })
     }
 
-    /// Adds a server. Does nothing if it already exists with this address and weight.
-    pub async fn add_server_at(
+    /// Returns the result of adding a server. It is no error if that already exists with this
+    /// address and weight.
+    pub fn accept_identical(
         &self,
-        path: &ObjectPath,
+        added: Result<AppliedChange, ChangeError>,
         address: &str,
         weight: u16,
-        mut conditions: ChangeConditions,
     ) -> Result<AppliedChange, ChangeError> {
-        conditions.absent.push(path.clone());
-        let op = server_put(path, address, weight);
-        let added = self.change(vec![op], conditions).await;
-        if !matches!(added, Err(ChangeError::Exists(_))) {
+        let Err(ChangeError::Exists(path)) = &added else {
             return added;
-        }
+        };
         let now = self.snapshot();
         let is_identical = now.document.value(path).is_some_and(|value| {
             let stored_weight = value
@@ -130,16 +127,6 @@ impl Handle {
         } else {
             added
         }
-    }
-
-    /// Removes a server. Its requests in flight continue.
-    pub async fn remove_server_at(
-        &self,
-        path: &ObjectPath,
-        conditions: ChangeConditions,
-    ) -> Result<AppliedChange, ChangeError> {
-        let op = Operation::Delete { path: path.clone() };
-        self.change(vec![op], conditions).await
     }
 
     /// Records the result of an external health check of a server.

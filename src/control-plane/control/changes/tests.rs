@@ -403,8 +403,12 @@ impl Handle {
         weight: u16,
     ) -> Result<AppliedChange, ChangeError> {
         let path = self.server_path(group, server_id).await?;
-        self.add_server_at(&path, address, weight, ChangeConditions::default())
-            .await
+        let put = crate::changes::servers::server_put(&path, address, weight);
+        let conditions = ChangeConditions {
+            absent: vec![path],
+            ..ChangeConditions::default()
+        };
+        self.accept_identical(self.change(vec![put], conditions).await, address, weight)
     }
 
     pub(crate) async fn remove_server(
@@ -413,8 +417,11 @@ impl Handle {
         server_id: &str,
     ) -> Result<AppliedChange, ChangeError> {
         let path = self.find_server(group, server_id).await?;
-        self.remove_server_at(&path, ChangeConditions::default())
-            .await
+        self.change(
+            vec![Operation::Delete { path }],
+            ChangeConditions::default(),
+        )
+        .await
     }
 
     pub(crate) async fn health_check_passed(

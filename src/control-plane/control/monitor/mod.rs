@@ -316,6 +316,11 @@ impl Monitor {
         state.book.page(&state.me, query, system, now, second)
     }
 
+    /// Returns the memory for a page and its text.
+    pub fn page_bytes(&self, query: &MonitorQuery) -> u64 {
+        self.state().book.page_bytes(query, unix_time().as_secs())
+    }
+
     /// Returns the time since the service was created.
     pub fn now(&self) -> Moment {
         self.0.origin.elapsed()

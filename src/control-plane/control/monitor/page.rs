@@ -16,6 +16,9 @@ use super::{KEEP_EVERY, MEASURE_EVERY};
 /// Maximum number of backends on one page; a filter by group or id selects fewer.
 const BACKENDS_MAX: usize = 1000;
 
+/// The memory for a sample on a page, with its text.
+const SAMPLE_BYTES: u64 = 256;
+
 /// Default length of the history, in seconds.
 const PAST: u32 = 300;
 
@@ -34,6 +37,12 @@ pub struct MonitorQuery {
     backend: Option<String>,
 }
 
+impl MonitorQuery {
+    fn first_second(&self, now: u64) -> u64 {
+        now.saturating_sub(self.seconds.unwrap_or(PAST).into())
+    }
+}
+
 impl MonitorHistory {
     /// Returns the part that a query selects. `second` is the time since 1970.
     pub(super) fn page(
@@ -44,22 +53,11 @@ impl MonitorHistory {
         now: Moment,
         second: u64,
     ) -> History {
-        let first_second = second.saturating_sub(query.seconds.unwrap_or(PAST).into());
+        let first_second = query.first_second(second);
         let nodes = self
-            .nodes
-            .iter()
-            .filter(|(name, _)| is_wanted(query.node.as_deref(), name))
+            .wanted_nodes(query)
             .map(|(name, node)| node_part(name, node, *name == *me, now, first_second));
-        let mut backends: Vec<&BackendStatistics> = self
-            .backends
-            .values()
-            .map(Box::as_ref)
-            .filter(|backend| {
-                is_wanted(query.group.as_deref(), &backend.place.group)
-                    && is_wanted(query.backend.as_deref(), &backend.place.id)
-            })
-            .collect();
-        backends.sort_by_key(|backend| (&backend.place.group, &backend.place.id));
+        let backends = self.wanted_backends(query);
         let left_out = backends.len().saturating_sub(BACKENDS_MAX);
         let backends = backends.into_iter().take(BACKENDS_MAX);
         History {
@@ -73,6 +71,43 @@ impl MonitorHistory {
                 .collect(),
             left_out,
         }
+    }
+
+    /// Returns the memory for that page and its text.
+    pub(super) fn page_bytes(&self, query: &MonitorQuery, second: u64) -> u64 {
+        let first_second = query.first_second(second);
+        let nodes = self
+            .wanted_nodes(query)
+            .map(|(_, node)| node.series.after(first_second).count());
+        let backends = self.wanted_backends(query).into_iter().take(BACKENDS_MAX);
+        let counts =
+            nodes.chain(backends.map(|backend| backend.series.after(first_second).count()));
+        // The name and the current values take as much as a few samples.
+        counts
+            .map(|samples| SAMPLE_BYTES * (samples as u64 + 4))
+            .sum()
+    }
+
+    fn wanted_nodes(
+        &self,
+        query: &MonitorQuery,
+    ) -> impl Iterator<Item = (&Arc<str>, &NodeStatistics)> {
+        let nodes = self.nodes.iter();
+        nodes.filter(|(name, _)| is_wanted(query.node.as_deref(), name))
+    }
+
+    fn wanted_backends(&self, query: &MonitorQuery) -> Vec<&BackendStatistics> {
+        let mut backends: Vec<&BackendStatistics> = self
+            .backends
+            .values()
+            .map(Box::as_ref)
+            .filter(|backend| {
+                is_wanted(query.group.as_deref(), &backend.place.group)
+                    && is_wanted(query.backend.as_deref(), &backend.place.id)
+            })
+            .collect();
+        backends.sort_by_key(|backend| (&backend.place.group, &backend.place.id));
+        backends
     }
 }
 

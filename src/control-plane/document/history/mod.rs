@@ -171,6 +171,14 @@ impl ChangeHistory {
         3 * shown.sum::<u64>()
     }
 
+    /// Returns the size of all records in a store.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.records
+            .values()
+            .map(|record| record.bytes as u64)
+            .sum()
+    }
+
     /// Returns the changes that `before` does not have, the oldest first.
     pub fn since(&self, before: &ChangeHistory) -> impl Iterator<Item = RecentChange> {
         let records = self

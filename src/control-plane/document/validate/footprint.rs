@@ -9,7 +9,7 @@ use serde_json::Value;
 use weir_base::limits::REGEX_BYTES_MAX;
 use weir_config::{ALL_REGEX_BYTES_MAX, Config, SITE_DEFAULTS, compiled_regex_bytes};
 
-use super::{Differing, changes};
+use super::{Differing, ObjectError, changes, object_errors};
 use crate::secrets::hiding::hidden;
 use crate::shards::moved_keys::as_list;
 use crate::shards::shared_map::SharedMap;
@@ -40,6 +40,10 @@ const PRINTED: PartSizes = PartSizes {
 /// An object that an undo restores or removes.
 const UNDONE_BYTES: u64 = 4096;
 
+/// A record without its content, and the number of its copies while all are written to etcd.
+const RECORD_BYTES: u64 = 64;
+const RECORD_COPIES: u64 = 6;
+
 /// The tables that count all clients, each with the keys whose first use allocates it.
 const CLIENT_TABLES: [(u64, &[&str]); 2] = [
     (24 << 20, &["basic_auth", "rate_limit"]),
@@ -61,6 +65,22 @@ pub struct Footprint<'d> {
     expressions: Vec<&'d str>,
 }
 
+/// The reason why a change cannot be validated within a budget.
+pub struct Unaffordable<E> {
+    pub reason: E,
+    /// The errors that were found before, in the objects that the change touches.
+    pub errors: Vec<ObjectError>,
+}
+
+impl<E> From<E> for Unaffordable<E> {
+    fn from(reason: E) -> Unaffordable<E> {
+        Unaffordable {
+            reason,
+            errors: Vec::new(),
+        }
+    }
+}
+
 /// Calls `charge` with the memory for each step of validating a change, before that step is taken.
 /// `config` must be the one that `before` describes. Returns the memory for compiling the change.
 ///
@@ -71,7 +91,7 @@ pub fn charge_change<E>(
     config: &Config,
     after: &Document,
     charge: &mut dyn FnMut(u64) -> Result<(), E>,
-) -> Result<u64, E> {
+) -> Result<u64, Unaffordable<E>> {
     // Plans and the history copy the previous values.
     let replaced = after.differences_from(before).filter_map(|(_, old, new)| {
         Some(section_bytes(&old?.value) + differing_map_bytes(old?, new.map(AsRef::as_ref)))
@@ -80,16 +100,23 @@ pub fn charge_change<E>(
     let mut table_bytes = new_client_table_bytes(before, after);
     let on_trial = after.on_trial();
     for next in [after].into_iter().chain(&on_trial) {
+        let mut errors = Vec::new();
         if let Some(differing) = Differing::between(before, next) {
             let touched = Footprint::touched(before, next, &differing);
             touched.charge(charge)?;
-            if changes(before, next).is_some_and(|changes| config.changed(&changes).is_some()) {
-                table_bytes += touched.table_bytes;
-                continue;
+            match changes(before, next).map(|changes| config.try_change(&changes)) {
+                Some(Ok(_)) => {
+                    table_bytes += touched.table_bytes;
+                    continue;
+                }
+                Some(Err(Some(found))) => errors = object_errors(found),
+                Some(Err(None)) | None => {}
             }
         }
         let whole = Footprint::new(next);
-        whole.charge(charge)?;
+        whole
+            .charge(charge)
+            .map_err(|reason| Unaffordable { reason, errors })?;
         // What the version on trial has in common with the other one is not kept twice.
         return Ok(table_bytes + whole.table_bytes);
     }
@@ -281,6 +308,13 @@ pub fn export_bytes(document: &Document) -> u64 {
         bytes += PARSED.slot;
     }
     bytes + largest
+}
+
+/// Returns the memory for writing all records to etcd, which takes several copies of each.
+#[must_use]
+pub fn restore_bytes(document: &Document) -> u64 {
+    let keys = RECORD_BYTES * document.entries.len() as u64;
+    RECORD_COPIES * (keys + printed_bytes(document) + document.history().stored_bytes())
 }
 
 /// Returns the length of the document as a file.

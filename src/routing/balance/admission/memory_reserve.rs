@@ -18,6 +18,12 @@ const RESERVE_MIN: u64 = 12 << 20;
 /// The smallest allowance, which bounds the cost of measuring.
 const ALLOWANCE_MIN: u64 = 128 << 10;
 
+/// Returns the size of the reserve at the end of a memory limit.
+#[must_use]
+pub fn reserve_bytes(limit: u64) -> u64 {
+    (limit / 16).max(RESERVE_MIN).min(limit / 4)
+}
+
 /// The use of memory under the limit that has the least room, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryLevel {
@@ -105,7 +111,7 @@ impl MemoryLevel {
     }
 
     fn reserve(self) -> u64 {
-        (self.limit / 16).max(RESERVE_MIN).min(self.limit / 4)
+        reserve_bytes(self.limit)
     }
 
     fn free(self) -> u64 {

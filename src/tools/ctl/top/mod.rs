@@ -108,7 +108,7 @@ fn start_polling(
 }
 
 fn fetch(node: &NodeOptions) -> Result<NodeOverview, String> {
-    let status = call(node, "/v1/status", None)?;
+    let status = call(node, "/v1/status?groups=false", None)?;
     // A node that is short of memory may have no rates. The panel of backends then shows why.
     let traffic: Value = call(node, "/v1/traffic", None).unwrap_or_default();
     Ok(NodeOverview {

@@ -17,6 +17,9 @@ use crate::traffic::{ListKind, ListQuery, MapFocus, TrafficMeasurement, measure}
 use crate::v1::extract::QueryParams;
 use crate::v1::pages::json;
 
+/// The memory for the counters and the health of a backend in the measurements.
+const BACKEND_BYTES: u64 = 1536;
+
 /// The length of the history without `seconds`.
 const HISTORY_SECONDS: u64 = 300;
 
@@ -89,8 +92,11 @@ async fn respond(
     if !budget.is_unlimited() && sources.traffic.is_idle().await {
         budget.take_turn().await;
         let snapshot = sources.node.handle.snapshot();
+        let table = sources.table();
         let charging = budget.run(move |budget| {
-            budget.charge(0, Footprint::new(&snapshot.document).table_bytes() / 2)
+            let backends: usize = table.whole_groups().map(|group| group.backends.len()).sum();
+            let objects = Footprint::new(&snapshot.document).table_bytes() / 2;
+            budget.charge(0, objects + BACKEND_BYTES * backends as u64)
         });
         if let Err(over) = charging.await.flatten() {
             return over.into();

@@ -161,7 +161,7 @@ pub(in crate::v1) async fn change(
         }
     }
     let author = conditions.author.clone().unwrap_or_default().name;
-    let done = match params.submit(sources, ops, conditions).await {
+    let done = match params.budget.submit(ops, conditions).await {
         Ok(done) => done,
         Err(why) => {
             // A commit without a response may have taken effect, and nobody else knows the ids.
