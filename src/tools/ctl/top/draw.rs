@@ -20,6 +20,9 @@ const TALL: u16 = 30;
 /// Maximum width of a column other than the last.
 const WIDTH_MAX: usize = 60;
 
+/// The width that a backend or group needs beside its name.
+const FIGURES_WIDTH: u16 = 56;
+
 pub(super) fn all(frame: &mut Frame<'_>, screen: &mut Screen) {
     let now = &screen.now.status;
     let alerts = attention_lines(&now.attention, frame.area());
@@ -81,6 +84,16 @@ fn draw_panel(frame: &mut Frame<'_>, area: Rect, screen: &mut Screen) {
             Constraint::Length(width.min(WIDTH_MAX) as u16)
         })
         .collect();
+    let mut footer = panel.scope;
+    // Long names can leave no room for the reason of a state.
+    if matches!(screen.panel, Panel::Backends | Panel::Groups)
+        && matches!(widths[..], [Constraint::Length(name), ..] if name + FIGURES_WIDTH > area.width)
+        && let Some(row) = panel.rows.get(screen.selected)
+        && let [name, .., reason] = &row.cells[..]
+        && !reason.is_empty()
+    {
+        footer += &format!("   {name}: {reason}");
+    }
     if let Some(last) = widths.last_mut() {
         *last = Constraint::Fill(1);
     }
@@ -93,7 +106,7 @@ fn draw_panel(frame: &mut Frame<'_>, area: Rect, screen: &mut Screen) {
         .row_highlight_style(Style::new().reversed());
     let mut state = TableState::new().with_selected(screen.selected);
     frame.render_stateful_widget(table, list, &mut state);
-    frame.render_widget(Line::from(panel.scope).dim(), scope);
+    frame.render_widget(Line::from(footer).dim(), scope);
 }
 
 /// Returns the lines of the items. If a third of the screen has no room for all, the last line

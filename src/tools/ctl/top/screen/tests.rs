@@ -202,6 +202,8 @@ fn backends_fit_into_80_columns() {
     assert!(words(&lines[9]).starts_with("app/10.0.0.1:8000 down 1 30 2 0 1.50ms refused"));
     assert!(lines[10].ends_with("backup"), "{lines:#?}");
     assert_eq!(lines[22], "2 of 500");
+    let narrow = seen_at(&mut screen(), 60);
+    assert!(narrow[22].contains(":8000: refused"), "{narrow:#?}");
 }
 
 #[test]
