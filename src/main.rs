@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use weir_cli::{Cli, Task, rejected, stderr};
+use weir_cli::{Cli, Command, rejected, stderr};
 use weir_host::config_file;
 
 fn main() -> ExitCode {
@@ -14,26 +14,31 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return rejected(&error).into(),
     };
-    let exit = match cli.task() {
-        Task::Bench(bench) => weir_bench::run(&bench),
-        Task::Check { file, print } => weir_node::check(&file, print),
-        Task::CheckMachine(args) => weir_machine::check(&args),
-        Task::Config(config) => weir_node::explain_config(&config),
-        Task::Ctl(ctl) => return weir_ctl::run(&ctl).into(),
-        Task::Demo(demo) => weir_node::demo::run(&demo),
-        Task::Explain(explain) => return weir_ctl::explain(&explain).into(),
-        Task::Export(export) => weir_node::export(&export, weir_ctl::export),
-        Task::Import(import) if weir_manifests::are_meant(&import) => weir_manifests::run(&import),
-        Task::Import(import) => weir_import::run(
+    let exit = match cli.command {
+        Command::Bench(bench) => weir_bench::run(&bench),
+        Command::Check(check) => match &check.machine {
+            Some(machine) => weir_machine::check(machine),
+            None => weir_node::check(check.config.path(), check.print),
+        },
+        Command::Config(config) => weir_node::explain_config(&config),
+        Command::Ctl(ctl) => return weir_ctl::run(&ctl).into(),
+        Command::Demo(demo) => weir_node::demo::run(&demo),
+        Command::Explain(explain) => return weir_ctl::explain(&explain).into(),
+        Command::Export(export) => weir_node::export(&export, weir_ctl::export),
+        Command::Import(import) if weir_manifests::are_meant(&import) => {
+            weir_manifests::run(&import)
+        }
+        Command::Import(import) => weir_import::run(
             &import,
             |path| Ok(config_file::load(path)?.1),
             weir_node::tls_files,
         ),
-        Task::Man(man) => return weir_ctl::man(&man).into(),
-        Task::Plan(plan) => return weir_ctl::plan(&plan).into(),
-        Task::Run(start) => weir_node::run(&start),
-        Task::Top(top) => return weir_ctl::top(&top).into(),
-        Task::Sim(sim) => weir_sim::command::run(&sim),
+        Command::Man(man) => return weir_ctl::man(&man).into(),
+        Command::Plan(plan) => return weir_ctl::plan(&plan).into(),
+        Command::Run(run) if run.only_checks() => weir_node::check(run.config.path(), run.print),
+        Command::Run(run) => weir_node::run(&run),
+        Command::Top(top) => return weir_ctl::top(&top).into(),
+        Command::Sim(sim) => weir_sim::command::run(&sim),
     };
     stderr::finish();
     exit.into()

@@ -2,7 +2,8 @@
 //!
 //! Lookups: each algorithm with 10, 1000 and 10,000 members, with equal and with mixed weights.
 //! They cycle through 4096 hashes, so that reads are spread over the whole table. Rebuilds: the
-//! cost on the control thread when members change. Run with `cargo bench -p weir-benches --bench hash`.
+//! cost on the control thread when members change. Run with `cargo bench -p weir-benches --bench
+//! hash`.
 
 use std::hint::black_box;
 use std::time::Duration;

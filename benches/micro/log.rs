@@ -1,7 +1,7 @@
 //! Measures the cost of an access log record, for the worker that queues it and for the log thread.
 //!
-//! Run with `cargo bench -p weir-benches --bench log`. Each result is the time for one record of a browser-like
-//! request (about 260 bytes in the ring, 250 to 480 bytes as a line).
+//! Run with `cargo bench -p weir-benches --bench log`. Each result is the time for one record of a
+//! browser-like request (about 260 bytes in the ring, 250 to 480 bytes as a line).
 
 use std::hint::black_box;
 use std::io::{Seek, Write};

@@ -1,7 +1,7 @@
 //! Measures the cost of parsing a head, of rewriting it for the other side, and of header rules.
 //!
-//! Run with `cargo bench -p weir-benches --bench parse`. Inputs: requests of wrk and of a browser, and typical
-//! backend responses.
+//! Run with `cargo bench -p weir-benches --bench parse`. Inputs: requests of wrk and of a browser,
+//! and typical backend responses.
 
 use std::hint::black_box;
 

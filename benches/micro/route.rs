@@ -2,7 +2,8 @@
 //!
 //! Routes: none, 10, 1000, by host and by path, and a path that must be normalised first. Picks:
 //! every policy with 10, 1000 and 10,000 backends of mixed weights, all of them busy. Run with
-//! `cargo bench -p weir-benches --bench route`, only picks with `cargo bench -p weir-benches --bench route -- pick`.
+//! `cargo bench -p weir-benches --bench route`, only picks with `cargo bench -p weir-benches
+//! --bench route -- pick`.
 
 use std::hint::black_box;
 use std::sync::Arc;

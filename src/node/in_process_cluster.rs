@@ -21,7 +21,9 @@ use weir_runtime::cpu::cpus::Topology;
 use weir_runtime::driver::IoKind;
 use weir_store::SharedMemoryStore;
 
-use super::{Setting, choose_io, ended, load, raise_descriptors, serve, start_log, wanted};
+use super::{
+    Setting, choose_io, ended, load, raise_descriptors, report_failure, serve, start_log, wanted,
+};
 
 /// Capacity of a node's signal queue.
 const ORDERS_MAX: usize = 8;
@@ -179,9 +181,4 @@ fn signal_all(nodes: &[RunningNode], order: ControlSignal) {
         // A node that has ended takes no signals.
         let _ = node.orders.try_send(order);
     }
-}
-
-fn report_failure(what: &str, why: &dyn std::fmt::Display, exit: Exit) -> Exit {
-    stderr::print_line(format_args!("weir cannot {what}: {why}"));
-    exit
 }

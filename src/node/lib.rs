@@ -25,7 +25,7 @@ use tracing_subscriber::{EnvFilter, reload};
 use weir_authentication::AuthService;
 use weir_base::address::Address;
 use weir_base::id::WorkerId;
-use weir_cli::{ConfigCommand, Exit, Export, Start, output, stderr};
+use weir_cli::{ConfigCommand, Exit, Export, RunArgs, output, stderr};
 use weir_config::{
     AdminSocket, Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers,
 };
@@ -186,10 +186,7 @@ pub fn export(export: &Export, from_node: fn(&Export) -> io::Result<String>) -> 
     };
     match text.and_then(|text| output::show(&text)) {
         Ok(()) => Exit::Ok,
-        Err(error) => {
-            stderr::print_line(format_args!("weir cannot export: {error}"));
-            Exit::Start
-        }
+        Err(error) => report_failure("export", &error, Exit::Start),
     }
 }
 
@@ -199,6 +196,11 @@ fn are_none(errors: &[String]) -> bool {
         stderr::print_line(format_args!("error: {error}"));
     }
     errors.is_empty()
+}
+
+fn report_failure(what: &str, why: &dyn std::fmt::Display, exit: Exit) -> Exit {
+    stderr::print_line(format_args!("weir cannot {what}: {why}"));
+    exit
 }
 
 /// Returns all errors in the backends files.
@@ -218,8 +220,8 @@ fn files_errors(config: &Config) -> Vec<String> {
 
 /// Serves with a configuration file until stopped; with `--takeover`, replaces another process.
 #[must_use]
-pub fn run(start: &Start) -> Exit {
-    begin(&start.config, start.takeover, None)
+pub fn run(args: &RunArgs) -> Exit {
+    begin(args.config.path(), args.takeover, None)
 }
 
 /// Serves with a configuration file until stopped, and calls `on_ready`; no other process can take
@@ -278,10 +280,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     }
     let claim = match claim(&config, takeover) {
         Ok(claim) => claim,
-        Err(error) => {
-            stderr::print_line(format_args!("weir cannot take over: {error}"));
-            return Exit::Takeover;
-        }
+        Err(error) => return report_failure("take over", &error, Exit::Takeover),
     };
     let alone = HandedState::default();
     let before = claim.as_ref().map(TakeoverClaim::state);
@@ -314,10 +313,7 @@ fn begin(file: &Path, takeover: bool, on_ready: Option<OnReady>) -> Exit {
     };
     match serve(initial, setting, &cpus, io) {
         Ok(outcome) => ended(&outcome),
-        Err(error) => {
-            stderr::print_line(format_args!("weir cannot start: {error}"));
-            Exit::Start
-        }
+        Err(error) => report_failure("start", &error, Exit::Start),
     }
 }
 

@@ -5,12 +5,11 @@
 //! blocks: a line that the socket does not accept at once is dropped and counted. After a restart
 //! of the daemon, the next batch connects again.
 
-use std::fmt;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::unix::net::UnixDatagram;
-use std::path::PathBuf;
 
+use weir_config::LogReceiver;
 use weir_runtime::clock::unix_micros;
 use weir_telemetry::access_log::timestamp::Timestamp;
 
@@ -21,23 +20,6 @@ const SEVERITY: u8 = 6;
 
 /// Longest host name in a header (RFC 5424, section 6).
 const HOST_CHARS_MAX: usize = 255;
-
-/// Destination of the datagrams.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum DatagramReceiver {
-    Udp(SocketAddr),
-    /// A unix socket, such as `/dev/log`.
-    Unix(PathBuf),
-}
-
-impl fmt::Display for DatagramReceiver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DatagramReceiver::Udp(address) => address.fmt(f),
-            DatagramReceiver::Unix(path) => path.display().fmt(f),
-        }
-    }
-}
 
 /// Settings of the syslog header in front of each line.
 #[derive(Clone, Debug)]
@@ -52,7 +34,7 @@ enum LogSocket {
 }
 
 pub(super) struct Datagrams {
-    receiver: DatagramReceiver,
+    receiver: LogReceiver,
     socket: Option<LogSocket>,
     /// Parts of the syslog header before and after the timestamp; `None` for plain lines.
     header: Option<(String, String)>,
@@ -61,10 +43,7 @@ pub(super) struct Datagrams {
 }
 
 impl Datagrams {
-    pub(super) fn open(
-        receiver: DatagramReceiver,
-        syslog: Option<Syslog>,
-    ) -> io::Result<Datagrams> {
+    pub(super) fn open(receiver: LogReceiver, syslog: Option<Syslog>) -> io::Result<Datagrams> {
         let header = syslog.map(|syslog| {
             let priority = syslog.facility * 8 + SEVERITY;
             let host = host_name();
@@ -140,9 +119,9 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 impl LogSocket {
-    fn connect(receiver: &DatagramReceiver) -> io::Result<LogSocket> {
+    fn connect(receiver: &LogReceiver) -> io::Result<LogSocket> {
         Ok(match receiver {
-            DatagramReceiver::Udp(address) => {
+            LogReceiver::Udp(address) => {
                 let any = match address {
                     SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
                     SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
@@ -152,7 +131,7 @@ impl LogSocket {
                 socket.set_nonblocking(true)?;
                 LogSocket::Udp(socket)
             }
-            DatagramReceiver::Unix(path) => {
+            LogReceiver::Unix(path) => {
                 let socket = UnixDatagram::unbound()?;
                 socket.connect(path)?;
                 socket.set_nonblocking(true)?;

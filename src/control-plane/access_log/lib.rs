@@ -33,7 +33,7 @@ use weir_telemetry::stats::LogStats;
 
 pub use self::outage_log::OutageLog;
 use self::record_outputs::{OpenLines, RecordOutputs};
-pub use self::sink::{DatagramReceiver, LogTarget, Syslog};
+pub use self::sink::{LogTarget, Syslog};
 pub use self::site_files::SiteLogs;
 pub use self::span_batches::{SpanBatch, SpanTarget};
 pub use self::switch::AccessLogSwitch;

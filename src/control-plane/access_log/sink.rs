@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use weir_config::LogReceiver;
 use weir_telemetry::access_log::batch::Batch;
 use weir_telemetry::stats::LogStats;
 
 use super::datagrams::Datagrams;
-pub use super::datagrams::{DatagramReceiver, Syslog};
+pub use super::datagrams::Syslog;
 use crate::outage_log::OutageLog;
 use weir_runtime::fs::files::open_log;
 
@@ -20,7 +21,7 @@ use weir_runtime::fs::files::open_log;
 #[derive(Clone, Debug)]
 pub enum LogTarget {
     /// One datagram per line, with a syslog header if one is configured.
-    Datagrams(DatagramReceiver, Option<Syslog>),
+    Datagrams(LogReceiver, Option<Syslog>),
     /// Appended to this file; `-` is standard output.
     File(PathBuf),
 }

@@ -12,7 +12,7 @@ use weir_telemetry::access_log::format::LineFormat;
 use weir_telemetry::stats::LogStats;
 
 use super::record_outputs::open_lines;
-use super::{AccessLogOutput, DatagramReceiver, LogTarget, Syslog, WriterCommand, line_format};
+use super::{AccessLogOutput, LogTarget, Syslog, WriterCommand, line_format};
 
 /// Shows and replaces the settings of the access log; clones share them.
 #[derive(Clone, Default)]
@@ -67,16 +67,10 @@ impl From<&AccessLog> for AccessLogOutput {
         let target = match &log.destination {
             LogDestination::File(path) => LogTarget::File(path.clone()),
             LogDestination::Syslog(receiver) => {
-                let receiver = match receiver {
-                    LogReceiver::Udp(address) => DatagramReceiver::Udp(*address),
-                    LogReceiver::Unix(path) => DatagramReceiver::Unix(path.clone()),
-                };
                 let facility = log.facility.number();
-                LogTarget::Datagrams(receiver, Some(Syslog { facility }))
+                LogTarget::Datagrams(receiver.clone(), Some(Syslog { facility }))
             }
-            LogDestination::Udp(address) => {
-                LogTarget::Datagrams(DatagramReceiver::Udp(*address), None)
-            }
+            LogDestination::Udp(address) => LogTarget::Datagrams(LogReceiver::Udp(*address), None),
         };
         let format = match (&log.template, log.format) {
             (Some(template), _) => LineFormat::Template(Arc::new(template.clone())),

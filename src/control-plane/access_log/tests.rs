@@ -9,7 +9,7 @@ use weir_base::decision::SelectionReason;
 use weir_base::http_version::Version;
 use weir_base::id::{BackendSlot, ListenerSlot, RouteSerial};
 use weir_base::trace::TraceContext;
-use weir_config::SiteLogFile;
+use weir_config::{LogReceiver, SiteLogFile};
 use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached, Readers, SiteLog, Stickiness};
@@ -223,7 +223,7 @@ fn read_syslog(text: &str) -> (u32, &str) {
 fn syslog_daemon_receives_one_message_per_line() {
     let daemon = UdpSocket::bind("127.0.0.1:0").unwrap();
     daemon.set_read_timeout(Some(PATIENCE)).unwrap();
-    let receiver = DatagramReceiver::Udp(daemon.local_addr().unwrap());
+    let receiver = LogReceiver::Udp(daemon.local_addr().unwrap());
     let target = LogTarget::Datagrams(receiver, Some(Syslog { facility: 17 }));
     let (log, mut senders) = start_lines(target.clone(), LineFormat::Json, 1).unwrap();
     for target in ["/one", "/two"] {
@@ -245,7 +245,7 @@ fn syslog_daemon_receives_one_message_per_line() {
 fn plain_datagram_holds_one_line() {
     let daemon = UdpSocket::bind("[::1]:0").unwrap();
     daemon.set_read_timeout(Some(PATIENCE)).unwrap();
-    let target = LogTarget::Datagrams(DatagramReceiver::Udp(daemon.local_addr().unwrap()), None);
+    let target = LogTarget::Datagrams(LogReceiver::Udp(daemon.local_addr().unwrap()), None);
     let (log, mut senders) = start_lines(target.clone(), LineFormat::Combined, 1).unwrap();
     assert!(push(&mut senders[0], "/plain"));
     let text = text_of(|room| daemon.recv(room));
@@ -261,7 +261,7 @@ fn lines_are_lost_and_counted_until_the_daemon_returns() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let target = LogTarget::Datagrams(
-        DatagramReceiver::Unix(path.clone()),
+        LogReceiver::Unix(path.clone()),
         Some(Syslog { facility: 16 }),
     );
     assert!(
@@ -291,7 +291,7 @@ fn daemon_that_does_not_read_does_not_block_logging() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let _daemon = UnixDatagram::bind(&path).unwrap();
-    let target = LogTarget::Datagrams(DatagramReceiver::Unix(path), None);
+    let target = LogTarget::Datagrams(LogReceiver::Unix(path), None);
     let (log, mut senders) = start_lines(target.clone(), LineFormat::Json, 1).unwrap();
     for _ in 0..2000 {
         assert!(push(&mut senders[0], "/x"));

@@ -120,22 +120,16 @@ pub(super) struct PeerWait(Arc<Mutex<Option<Instant>>>);
 impl PeerWait {
     /// Records that the connection waits, from now on if it did not before.
     pub(super) fn begin(&self) {
-        self.with(|since| {
-            since.get_or_insert_with(Instant::now);
-        });
+        self.0.lock().get_or_insert_with(Instant::now);
     }
 
     /// Records that a request is complete.
     pub(super) fn end(&self) {
-        self.with(|since| *since = None);
+        *self.0.lock() = None;
     }
 
     fn since(&self) -> Option<Instant> {
-        self.with(|since| *since)
-    }
-
-    fn with<T>(&self, act: impl FnOnce(&mut Option<Instant>) -> T) -> T {
-        act(&mut self.0.lock())
+        *self.0.lock()
     }
 }
 

@@ -147,7 +147,7 @@ impl Interface {
             return Ok(None);
         };
         let listener = match handed.iter().position(|(at, _)| *at == address) {
-            Some(at) => listeners::tcp_from(handed.swap_remove(at).1)?,
+            Some(at) => TcpListener::from_std(handed.swap_remove(at).1.into())?,
             None => listeners::tcp(address)?,
         };
         let duplicate = listener.as_fd().try_clone_to_owned()?;

@@ -36,7 +36,7 @@ mod v1;
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -67,7 +67,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 ///
 /// The trait object is for the compiler. Without it, each future of a handler makes it walk through
 /// all types of the node many times over, to prove that they are `Send`.
-struct ApiContext(Box<dyn Deref<Target = ApiSources> + Send + Sync>);
+struct ApiContext(Box<dyn DerefMut<Target = ApiSources> + Send + Sync>);
 
 struct ApiSources {
     node: ControlState,
@@ -91,6 +91,12 @@ impl Deref for ApiContext {
 
     fn deref(&self) -> &ApiSources {
         &self.0
+    }
+}
+
+impl DerefMut for ApiContext {
+    fn deref_mut(&mut self) -> &mut ApiSources {
+        &mut self.0
     }
 }
 

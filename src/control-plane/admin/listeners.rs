@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 
 use axum::serve::Listener;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, UnixStream};
@@ -27,11 +26,6 @@ fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
-}
-
-/// Wraps a socket that another process has opened.
-pub(super) fn tcp_from(fd: OwnedFd) -> io::Result<TcpListener> {
-    TcpListener::from_std(fd.into())
 }
 
 /// The unix socket for operators. It closes connections that come from this process.

@@ -1,13 +1,13 @@
 //! Error responses in the format of RFC 9457.
 
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use serde_json::{Value, json};
 use weir_control::changes::request::ChangeError;
 use weir_document::{ObjectError, ObjectPath};
 use weir_state::FieldError;
 
-const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/problem+json");
+use crate::respond;
 
 /// Returns an error response without additional members.
 pub(super) fn problem(status: StatusCode, detail: &str) -> Response {
@@ -35,10 +35,8 @@ pub(super) fn problem_with(
     for (key, value) in members {
         body[key] = value.clone();
     }
-    let mut response = (status, format!("{body:#}\n")).into_response();
+    let mut response = respond(status, "application/problem+json", format!("{body:#}\n"));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, CONTENT_TYPE);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     if status == StatusCode::SERVICE_UNAVAILABLE {
         headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }

@@ -4,7 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use weir_link::connection_dump::Inquiry;
 use weir_runtime::task::spawn;
@@ -33,17 +33,17 @@ impl RecentTraffic {
     }
 
     pub(crate) fn summary(&self, kind: TopKind, minutes: usize) -> SketchSummary {
-        locked(&self.top).summary(kind, minutes)
+        self.top.lock().summary(kind, minutes)
     }
 
     /// Returns the length of the time that a summary covers.
     pub(crate) fn span(&self, minutes: usize) -> Duration {
-        let since = locked(&self.top).since(minutes);
+        let since = self.top.lock().since(minutes);
         self.started.elapsed().saturating_sub(since)
     }
 
     pub(crate) fn silent_workers(&self) -> Vec<usize> {
-        locked(&self.silent_workers).clone()
+        self.silent_workers.lock().clone()
     }
 }
 
@@ -63,16 +63,15 @@ pub(crate) async fn collect(sources: &Arc<ApiContext>) {
         let replies =
             WorkerReplies::to(&sources, |reply| Inquiry::Counts(random_seed(), reply)).await;
         let recent = &sources.recent;
-        *locked(&recent.silent_workers) = replies.silent();
-        locked(&recent.top).add(replies.0.iter().flatten(), recent.started.elapsed());
+        *recent.silent_workers.lock() = replies.silent();
+        recent
+            .top
+            .lock()
+            .add(replies.0.iter().flatten(), recent.started.elapsed());
     });
     let _ = task.await;
 }
 
 fn random_seed() -> u64 {
     RandomState::new().hash_one(0)
-}
-
-pub(crate) fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock()
 }

@@ -19,7 +19,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc};
@@ -72,7 +72,7 @@ impl Default for PageSlots {
 impl PageSlots {
     /// Adds a request that waits until the returned value is dropped; `None` if too many wait.
     fn wait(&self, network: Option<IpAddr>) -> Option<WaitingRequest<'_>> {
-        let mut waiting = self.waiting();
+        let mut waiting = self.waiting.lock();
         let beside = waiting.iter().filter(|other| **other == network).count();
         let has_room = waiting.len() < WAITING_MAX && beside < NETWORK_WAITING_MAX;
         has_room.then(|| {
@@ -80,17 +80,13 @@ impl PageSlots {
             WaitingRequest(self, network)
         })
     }
-
-    fn waiting(&self) -> MutexGuard<'_, Vec<Option<IpAddr>>> {
-        self.waiting.lock()
-    }
 }
 
 struct WaitingRequest<'s>(&'s PageSlots, Option<IpAddr>);
 
 impl Drop for WaitingRequest<'_> {
     fn drop(&mut self) {
-        let mut waiting = self.0.waiting();
+        let mut waiting = self.0.waiting.lock();
         if let Some(at) = waiting.iter().position(|network| *network == self.1) {
             waiting.swap_remove(at);
         }
@@ -139,7 +135,7 @@ impl PageSender {
     }
 
     fn is_late(&self, delay: Duration) -> bool {
-        let gives_way = delay > READ_WITHIN_IF_OTHERS_WAIT && !self.slots.waiting().is_empty();
+        let gives_way = delay > READ_WITHIN_IF_OTHERS_WAIT && !self.slots.waiting.lock().is_empty();
         gives_way || self.begun.elapsed() > WITHIN
     }
 }

@@ -15,7 +15,7 @@ const RATE_LEAST: f64 = 10.0;
 /// Largest backlog of overdue probes, in seconds at the highest rate; the rest is dropped.
 const LATE_MAX: f64 = 0.1;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LoadProbeSchedule {
     per_request: f64,
     rate_max: f64,
@@ -34,10 +34,7 @@ impl LoadProbeSchedule {
         LoadProbeSchedule {
             per_request,
             rate_max: rate_max.max(RATE_LEAST),
-            credit: 0.0,
-            looked: None,
-            order: Vec::new(),
-            at: 0,
+            ..LoadProbeSchedule::default()
         }
     }
 

@@ -40,6 +40,7 @@ pub(crate) struct ListOrigin {
     pub(crate) version: u64,
 }
 
+#[derive(Default)]
 pub(crate) struct KnownResources {
     records: BTreeMap<ResourceId, ResourceRecord>,
     /// The newest state that was seen of each scope; `None` until it is listed.
@@ -146,11 +147,8 @@ fn object(value: Option<Value>) -> serde_json::Map<String, Value> {
 impl KnownResources {
     pub(crate) fn new(scopes: &[WatchScope]) -> KnownResources {
         KnownResources {
-            records: BTreeMap::new(),
             origins: scopes.iter().map(|scope| (scope.clone(), None)).collect(),
-            lost: BTreeSet::new(),
-            is_from_cache: false,
-            changed: BTreeSet::new(),
+            ..KnownResources::default()
         }
     }
 

@@ -13,19 +13,10 @@ use super::{
 };
 
 /// A shared store; clones share it.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct SharedMemoryStore {
     memory: MemoryStore,
     feed: watch::Sender<StoreFeed>,
-}
-
-impl Default for SharedMemoryStore {
-    fn default() -> SharedMemoryStore {
-        SharedMemoryStore {
-            memory: MemoryStore::default(),
-            feed: watch::Sender::new(StoreFeed::default()),
-        }
-    }
 }
 
 impl SharedMemoryStore {

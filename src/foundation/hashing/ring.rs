@@ -19,6 +19,9 @@
 //! See Karger et al., "Consistent Hashing and Random Trees: Distributed Caching Protocols for
 //! Relieving Hot Spots on the World Wide Web", 1997.
 
+#[cfg(test)]
+mod testing;
+
 use weir_base::splitmix::{STEP, mix};
 
 use super::candidates::{Course, Walk, count};
@@ -107,26 +110,6 @@ impl Ring {
         let points = size_of_val::<[u64]>(&self.points);
         let index = size_of_val::<[u32]>(&self.starts);
         size_of::<Self>() + points + index + size_of_val::<[u32]>(&self.members)
-    }
-
-    /// Returns the result of [`lookup`](Self::lookup), found without the index.
-    #[cfg(test)]
-    pub(super) fn slow_lookup(&self, hash: u64) -> Option<u32> {
-        let next = self.points.iter().find(|point| *point >> 32 >= hash >> 32);
-        next.or(self.points.first()).map(|point| *point as u32)
-    }
-
-    /// Returns how much of 2^32 each of `members` owns.
-    #[cfg(test)]
-    pub(super) fn arcs(&self, members: usize) -> Vec<u64> {
-        let mut arcs = vec![0; members];
-        let last = self.points.last().map_or(0, |point| point >> 32);
-        let mut before = last.wrapping_sub(1 << 32);
-        for point in &self.points {
-            arcs[*point as u32 as usize] += (point >> 32).wrapping_sub(before);
-            before = point >> 32;
-        }
-        arcs
     }
 }
 

@@ -4,7 +4,9 @@ use std::future::pending;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{
+    Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout, timeout_at,
+};
 
 /// Maximum time by which a stall of this thread extends the time limit of a peer.
 const EXTENSION_MAX: Duration = Duration::from_secs(1);
@@ -31,6 +33,14 @@ pub async fn sleep_until_some(deadline: Option<Instant>) {
         Some(deadline) => sleep_until(deadline).await,
         None => pending().await,
     }
+}
+
+/// Returns a timer that ticks once per `period`, and does not catch up on ticks that it has missed.
+#[must_use]
+pub fn ticks(period: Duration) -> Interval {
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
 }
 
 /// Waits for an exchange with a peer until the deadline. If this thread has stood still beyond

@@ -62,7 +62,7 @@ pub struct ListenerTraffic {
 
 /// How well something serves its requests, the worst first.
 #[derive(
-    Clone, Copy, Debug, Deserialize, Eq, JsonSchema, Ord, PartialEq, PartialOrd, Serialize,
+    Clone, Copy, Debug, Default, Deserialize, Eq, JsonSchema, Ord, PartialEq, PartialOrd, Serialize,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum TrafficHealth {
@@ -72,6 +72,7 @@ pub enum TrafficHealth {
     Degraded,
     /// It is draining or in maintenance.
     Paused,
+    #[default]
     Good,
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::Request;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::runtime;
 use tokio::sync::Semaphore;
@@ -156,14 +156,14 @@ impl DemoTraffic {
     /// Records the requests that begin from now on, each when it ends.
     pub(super) fn start_recording(&self) -> Receiver<SeenRequest> {
         let (sender, receiver) = sync_channel(RECORDED_MAX);
-        *locked(&self.recorder) = Some(sender);
+        *self.recorder.lock() = Some(sender);
         receiver
     }
 
     /// Records no further requests. The channel closes when those in flight have ended, so the slow
     /// ones are not missing from the figures.
     pub(super) fn stop_recording(&self) {
-        *locked(&self.recorder) = None;
+        *self.recorder.lock() = None;
     }
 
     async fn send_all(self: Arc<Self>, source: &'static DemoSource) {
@@ -202,7 +202,7 @@ impl DemoTraffic {
     }
 
     async fn send(&self, source: &'static DemoSource, random: u64) {
-        let recorder = locked(&self.recorder).clone();
+        let recorder = self.recorder.lock().clone();
         let began = Instant::now();
         let patience = if source.host == SEARCH {
             SEARCH_TIMEOUT
@@ -240,7 +240,7 @@ impl DemoTraffic {
         let response = connection.send(request).await.map_err(io::Error::other)?;
         let is_success = response.status().is_success();
         let body = read_body(response.into_body(), BODY_BYTES_MAX).await?;
-        let mut idle = locked(&self.idle);
+        let mut idle = self.idle.lock();
         if idle.len() < IDLE_CONNECTIONS_MAX {
             idle.push(connection);
         }
@@ -249,7 +249,7 @@ impl DemoTraffic {
 
     async fn connection(&self) -> io::Result<HttpConnection> {
         loop {
-            let Some(mut connection) = locked(&self.idle).pop() else {
+            let Some(mut connection) = self.idle.lock().pop() else {
                 break;
             };
             if connection.ready().await.is_ok() {
@@ -261,8 +261,4 @@ impl DemoTraffic {
             .await
             .map_err(io::Error::other)
     }
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock()
 }

@@ -6,7 +6,7 @@
 mod access;
 mod affinity;
 mod backends;
-mod groups;
+pub(crate) mod groups;
 mod identities;
 mod listeners;
 mod path_guard;

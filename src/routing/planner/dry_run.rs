@@ -20,6 +20,7 @@ use super::compile::{Plan, PlanWarning, plan};
 use super::discovered::Discovered;
 use super::registry::Registry;
 use super::renames;
+use crate::compile::groups::backend_addresses;
 
 /// The memory for a backend in the next version of its group.
 const REBUILT_BACKEND_BYTES: u64 = 1280;
@@ -210,10 +211,7 @@ fn ended_sessions(before: &Table, after: &Table) -> Vec<PlanWarning> {
         }
     }
     let added = Vec::from_iter(added.into_values());
-    let renamed = renames::find(&removed, &added, |group| {
-        let backends = group.backends.iter();
-        backends.map(|backend| &backend.address).collect()
-    });
+    let renamed = renames::find(&removed, &added, |group| backend_addresses(group));
     pairs.extend(
         renamed
             .into_iter()

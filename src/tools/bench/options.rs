@@ -217,11 +217,11 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use weir_cli::{BenchKind, Cli, Task};
+    use weir_cli::{BenchKind, Cli, Command};
 
     fn parse(line: &str) -> Result<RunOptions, String> {
         let cli = Cli::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
-        let Task::Bench(bench) = cli.task() else {
+        let Command::Bench(bench) = cli.command else {
             return Err("no bench".to_owned());
         };
         match bench.kind {

@@ -48,8 +48,8 @@ pub use trial::{TrialArgs, TrialCommand};
 
 /// What to tell a user who needs Kubernetes. Only a build that lacks it may contain this text,
 /// because `config/deploy` looks for it.
-pub const WITHOUT_KUBERNETES: &str = "this weir was built without Kubernetes; install a package, or \
-     build it with `cargo build --release --features kubernetes`";
+pub const WITHOUT_KUBERNETES: &str = "this weir was built without Kubernetes; install a package, \
+     or build it with `cargo build --release --features kubernetes`";
 
 /// The exit codes of weir. Scripts and service managers rely on these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,6 +182,14 @@ pub struct RunArgs {
     pub takeover: bool,
 }
 
+impl RunArgs {
+    /// Returns whether the command only validates the file, like `weir check`.
+    #[must_use]
+    pub fn only_checks(&self) -> bool {
+        self.check || self.print
+    }
+}
+
 /// Arguments of `weir check`. The `-t` of other load balancers is accepted and has no effect.
 #[derive(Args, Clone, Debug)]
 #[command(arg = Arg::new("check").short('t').long("check").hide(true).action(ArgAction::SetTrue))]
@@ -271,38 +279,6 @@ pub struct Man {
     pub directory: Option<PathBuf>,
 }
 
-/// The task that the command line requests, with equivalent spellings resolved.
-#[derive(Debug)]
-pub enum Task {
-    Bench(Box<Bench>),
-    /// Validates this configuration file; with `print`, also prints it.
-    Check {
-        file: PathBuf,
-        print: bool,
-    },
-    CheckMachine(CheckMachine),
-    Config(ConfigArgs),
-    Ctl(Box<Ctl>),
-    Demo(Demo),
-    Explain(Box<Explain>),
-    Export(Export),
-    Import(Box<ImportArgs>),
-    Man(Man),
-    Plan(Box<PlanArgs>),
-    Run(Start),
-    Top(Top),
-    Sim(Sim),
-}
-
-/// Arguments for starting a node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Start {
-    /// The configuration file.
-    pub config: PathBuf,
-    /// Whether to take over from the running weir.
-    pub takeover: bool,
-}
-
 impl Cli {
     /// Parses a command line. If it begins with an option, the command is `run`.
     ///
@@ -318,45 +294,6 @@ impl Cli {
         }
         Cli::try_parse_from(words)
     }
-
-    /// Returns the task, with equivalent spellings resolved.
-    #[must_use]
-    pub fn task(self) -> Task {
-        match self.command {
-            Command::Bench(bench) => Task::Bench(Box::new(bench)),
-            Command::Check(check) => match check.machine {
-                Some(machine) => Task::CheckMachine(machine),
-                None => Task::Check {
-                    file: check.config.path().to_owned(),
-                    print: check.print,
-                },
-            },
-            Command::Config(config) => Task::Config(config),
-            Command::Ctl(ctl) => Task::Ctl(Box::new(ctl)),
-            Command::Explain(explain) => Task::Explain(Box::new(explain)),
-            Command::Plan(plan) => Task::Plan(Box::new(plan)),
-            Command::Man(man) => Task::Man(man),
-            Command::Demo(demo) => Task::Demo(demo),
-            Command::Export(export) => Task::Export(export),
-            Command::Import(import) => Task::Import(Box::new(import)),
-            Command::Top(top) => Task::Top(top),
-            Command::Sim(sim) => Task::Sim(sim),
-            Command::Run(run) => {
-                let file = run.config.path().to_owned();
-                if run.check || run.print {
-                    Task::Check {
-                        file,
-                        print: run.print,
-                    }
-                } else {
-                    Task::Run(Start {
-                        config: file,
-                        takeover: run.takeover,
-                    })
-                }
-            }
-        }
-    }
 }
 
 #[cfg(test)]
@@ -367,8 +304,18 @@ mod tests {
         Cli::parse_words(line.split(' ').map(Into::into))
     }
 
-    fn task(line: &str) -> Task {
-        parse(line).unwrap().task()
+    fn command(line: &str) -> Command {
+        parse(line).unwrap().command
+    }
+
+    /// Returns the file that `line` only validates, and whether it prints the file.
+    fn checked(line: &str) -> Option<(PathBuf, bool)> {
+        let (config, print) = match command(line) {
+            Command::Check(check) if check.machine.is_none() => (check.config, check.print),
+            Command::Run(run) if run.only_checks() => (run.config, run.print),
+            _ => return None,
+        };
+        Some((config.path().to_owned(), print))
     }
 
     #[test]
@@ -384,11 +331,7 @@ mod tests {
             "weir run -t f",
             "weir run --check --config f",
         ] {
-            let task = task(line);
-            assert!(
-                matches!(&task, Task::Check { file, print: false } if file == "f"),
-                "{line}: {task:?}"
-            );
+            assert_eq!(checked(line), Some(("f".into(), false)), "{line}");
         }
         for line in [
             "weir -T -c f",
@@ -396,11 +339,7 @@ mod tests {
             "weir check -T -c f",
             "weir run -tT f",
         ] {
-            let task = task(line);
-            assert!(
-                matches!(&task, Task::Check { file, print: true } if file == "f"),
-                "{line}: {task:?}"
-            );
+            assert_eq!(checked(line), Some(("f".into(), true)), "{line}");
         }
     }
 
@@ -412,35 +351,42 @@ mod tests {
             ("weir -c f", false),
             ("weir run f --takeover", true),
         ] {
-            let config = "f".into();
-            let start = Start { config, takeover };
-            assert!(matches!(task(line), Task::Run(found) if found == start));
+            let Command::Run(run) = command(line) else {
+                panic!("{line}");
+            };
+            assert!(!run.only_checks(), "{line}");
+            assert_eq!(run.config.path(), "f");
+            assert_eq!(run.takeover, takeover);
         }
         for line in ["weir plan -c f", "weir plan f"] {
-            let task = task(line);
+            let command = command(line);
             assert!(
-                matches!(&task, Task::Plan(plan) if plan.file.path() == "f"),
-                "{line}: {task:?}"
+                matches!(&command, Command::Plan(plan) if plan.file.path() == "f"),
+                "{line}: {command:?}"
             );
         }
-        assert!(matches!(task("weir demo"), Task::Demo(_)));
+        assert!(matches!(command("weir demo"), Command::Demo(_)));
         for line in [
             "weir export -c f",
             "weir export --store f --with-secrets",
             "weir export --admin /run/weir.sock --token-file t",
         ] {
-            assert!(matches!(task(line), Task::Export(_)), "{line}");
+            assert!(matches!(command(line), Command::Export(_)), "{line}");
         }
     }
 
     #[test]
     fn a_machine_is_checked_only_on_request() {
-        assert!(matches!(task("weir check -c f"), Task::Check { .. }));
+        assert!(checked("weir check -c f").is_some());
         for (line, expected) in [
             ("weir check --machine", 100_000),
             ("weir check --machine --connections 9", 9),
         ] {
-            let Task::CheckMachine(args) = task(line) else {
+            let Command::Check(CheckArgs {
+                machine: Some(args),
+                ..
+            }) = command(line)
+            else {
                 panic!("{line}");
             };
             assert_eq!(args.connections, expected, "{line}");

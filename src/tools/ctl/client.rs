@@ -39,6 +39,23 @@ pub(super) struct ApiRequest {
     pub creates: bool,
 }
 
+impl ApiRequest {
+    /// Returns a request without conditions.
+    pub(super) fn new(method: Method, target: String, body: Option<Value>) -> ApiRequest {
+        ApiRequest {
+            method,
+            target,
+            body,
+            if_epoch: None,
+            creates: false,
+        }
+    }
+
+    pub(super) fn get(target: String) -> ApiRequest {
+        ApiRequest::new(Method::GET, target, None)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ApiReply {
     /// Whether the request succeeded.

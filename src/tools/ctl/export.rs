@@ -2,7 +2,7 @@
 
 use std::{env, io};
 
-use axum::http::{Method, StatusCode};
+use axum::http::StatusCode;
 use weir_cli::{Export, NodeOptions};
 
 use crate::client::{ApiRequest, send};
@@ -27,13 +27,7 @@ pub fn export(export: &Export) -> io::Result<String> {
     } else {
         ""
     };
-    let request = ApiRequest {
-        method: Method::GET,
-        target: format!("/v1/export{query}"),
-        body: None,
-        if_epoch: None,
-        creates: false,
-    };
+    let request = ApiRequest::get(format!("/v1/export{query}"));
     let (status, body) = send(&node, &request)?;
     let why = match status {
         StatusCode::OK => return String::from_utf8(body).map_err(io::Error::other),

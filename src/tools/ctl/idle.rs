@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::http::Method;
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 use weir_cli::{BackendName, NodeOptions};
@@ -27,13 +26,10 @@ pub(super) fn wait(node: &NodeOptions, backend: &BackendName, within: Duration) 
     let mut left = within;
     loop {
         let seconds = left.as_secs().clamp(1, REQUEST_SECONDS_MAX);
-        let request = ApiRequest {
-            method: Method::GET,
-            target: format!("{}?timeout={seconds}", backend_path(backend, &["idle"])),
-            body: None,
-            if_epoch: None,
-            creates: false,
-        };
+        let request = ApiRequest::get(format!(
+            "{}?timeout={seconds}",
+            backend_path(backend, &["idle"])
+        ));
         let reply = match ask(node, &request) {
             Ok(reply) if reply.done && node.json => return CtlExit::Done,
             Ok(reply) if reply.done => return show(ResponseFormat::Idle, &reply.body),

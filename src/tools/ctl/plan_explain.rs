@@ -57,11 +57,8 @@ pub(super) fn explain(explain: &Explain, body: Option<String>) -> (ApiRequest, R
 
 fn post(target: &str, body: Value, if_epoch: Option<u64>) -> ApiRequest {
     ApiRequest {
-        method: Method::POST,
-        target: target.to_owned(),
-        body: Some(body),
         if_epoch,
-        creates: false,
+        ..ApiRequest::new(Method::POST, target.to_owned(), Some(body))
     }
 }
 
@@ -70,7 +67,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use weir_cli::{Cli, Task};
+    use weir_cli::{Cli, Command};
 
     #[test]
     fn plan_request_is_a_transaction_with_the_number_of_keys() {
@@ -83,9 +80,9 @@ mod tests {
     fn explain_request_contains_all_options() {
         let line = "weir|explain|http://h/a?b|-l|web|-X|POST|-H|x-a: 1|-H|x-a: 2|-b|c=d|\
                     --client|::1|--sni|n|--subject|CN=a";
-        let task = Cli::try_parse_from(line.split('|')).unwrap().task();
-        let Task::Explain(params) = task else {
-            panic!("{task:?}");
+        let command = Cli::try_parse_from(line.split('|')).unwrap().command;
+        let Command::Explain(params) = command else {
+            panic!("{command:?}");
         };
         let (request, _) = explain(&params, Some("{}".to_owned()));
         let expected = json!({

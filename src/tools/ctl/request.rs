@@ -79,8 +79,8 @@ pub(super) fn build_request(
     };
     let request = ApiRequest {
         target: match ctl.wait {
-            Some(Wait::Cluster) if changes => waiting(target, "cluster"),
-            Some(Wait::Node) if changes => waiting(target, "node"),
+            Some(Wait::Cluster) if changes => with_parameter(&target, "wait", "cluster"),
+            Some(Wait::Node) if changes => with_parameter(&target, "wait", "node"),
             _ => target,
         },
         method,
@@ -432,14 +432,12 @@ fn route(verb: &RouteCommand) -> Result<RequestParts, String> {
             after,
             ..
         } => {
-            let mut target = path(&["sites", site, "routes", name]);
-            let places = [("before", before), ("after", after)];
-            let given = places
-                .into_iter()
-                .find_map(|(key, place)| Some((key, place.as_ref()?)));
-            if let Some((key, sibling)) = given {
-                target.push_str(&format!("?{key}={}", encoded(sibling)));
-            }
+            let plain = path(&["sites", site, "routes", name]);
+            let target = match (before, after) {
+                (Some(sibling), _) => with_parameter(&plain, "before", sibling),
+                (None, Some(sibling)) => with_parameter(&plain, "after", sibling),
+                (None, None) => plain,
+            };
             write(&target, section(keys)?, "added")
         }
         RouteCommand::List { site } => {
@@ -553,16 +551,17 @@ fn call(keys: &[KeyText]) -> Result<Value, String> {
 }
 
 pub(super) fn forced(target: String, force: bool) -> String {
-    if !force {
-        return target;
+    if force {
+        with_parameter(&target, "force", "true")
+    } else {
+        target
     }
-    let mark = if target.contains('?') { '&' } else { '?' };
-    format!("{target}{mark}force=true")
 }
 
-fn waiting(target: String, whom: &str) -> String {
+/// Returns `target` with one more parameter in its query.
+pub(super) fn with_parameter(target: &str, key: &str, value: &str) -> String {
     let mark = if target.contains('?') { '&' } else { '?' };
-    format!("{target}{mark}wait={whom}")
+    format!("{target}{mark}{key}={}", encoded(value))
 }
 
 /// Returns the path of an object in a URL.
@@ -586,13 +585,13 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use weir_cli::{Cli, Task};
+    use weir_cli::{Cli, Command};
 
     fn request_of(line: &str) -> (String, Value, Option<u64>) {
         let line = format!("weir ctl {line}");
-        let task = Cli::try_parse_from(line.split(' ')).unwrap().task();
-        let Task::Ctl(ctl) = task else {
-            panic!("{line}: {task:?}");
+        let command = Cli::try_parse_from(line.split(' ')).unwrap().command;
+        let Command::Ctl(ctl) = command else {
+            panic!("{line}: {command:?}");
         };
         let (request, _) = build_request(&ctl, Some(json!({"operations": []})))
             .unwrap()
@@ -695,7 +694,7 @@ mod tests {
             "backend add app 127.0.0.1:1 --weight 1 weight=2",
         ] {
             let words = ["weir", "ctl"].into_iter().chain(line.split(' '));
-            let Task::Ctl(ctl) = Cli::try_parse_from(words).unwrap().task() else {
+            let Command::Ctl(ctl) = Cli::try_parse_from(words).unwrap().command else {
                 panic!("{line}");
             };
             let error = build_request(&ctl, None).err().unwrap_or_default();
@@ -778,9 +777,9 @@ mod tests {
     fn add_without_replace_requires_a_new_object() {
         let creates = |line: &str| {
             let line = format!("weir ctl {line}");
-            let task = Cli::try_parse_from(line.split(' ')).unwrap().task();
-            let Task::Ctl(ctl) = task else {
-                panic!("{line}: {task:?}");
+            let command = Cli::try_parse_from(line.split(' ')).unwrap().command;
+            let Command::Ctl(ctl) = command else {
+                panic!("{line}: {command:?}");
             };
             build_request(&ctl, None).unwrap().unwrap().0.creates
         };

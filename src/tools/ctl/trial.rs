@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::http::Method;
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::runtime::Builder;
@@ -11,7 +10,7 @@ use weir_cli::{NodeOptions, TrialArgs, stderr};
 use weir_state::{Trial, TrialState};
 
 use super::client::{ApiRequest, ask};
-use super::request::encoded;
+use super::request::with_parameter;
 use super::show::ResponseFormat;
 use super::show::trial::headline;
 use super::{CtlExit, failed, printed, rejected, show};
@@ -30,8 +29,7 @@ pub(super) fn with_terms(mut target: String, args: &TrialArgs) -> String {
         ("if_unsure", args.if_unsure.clone()),
     ] {
         if let Some(value) = value {
-            let mark = if target.contains('?') { '&' } else { '?' };
-            target.push_str(&format!("{mark}{key}={}", encoded(&value)));
+            target = with_parameter(&target, key, &value);
         }
     }
     target
@@ -56,13 +54,7 @@ pub(super) fn note_begin(body: &Value) {
 
 /// Waits until no trial is running, and prints the result of the last one.
 pub(super) fn wait(node: &NodeOptions) -> CtlExit {
-    let request = ApiRequest {
-        method: Method::GET,
-        target: "/v1/trial".to_owned(),
-        body: None,
-        if_epoch: None,
-        creates: false,
-    };
+    let request = ApiRequest::get("/v1/trial".to_owned());
     let runtime = match Builder::new_current_thread().enable_time().build() {
         Ok(runtime) => runtime,
         Err(error) => return failed(&error),

@@ -39,6 +39,7 @@ pub(crate) struct ImportReport {
     general: RefCell<Vec<(Fidelity, &'static str)>>,
 }
 
+#[derive(Default)]
 struct ReportedDirective {
     file: Rc<str>,
     line: usize,
@@ -62,9 +63,7 @@ impl ImportReport {
             file: Rc::clone(file),
             line,
             text: without_secrets(words),
-            fidelity: None,
-            notes: Vec::new(),
-            users: HashSet::new(),
+            ..ReportedDirective::default()
         });
         DirectiveId(directives.len() - 1)
     }

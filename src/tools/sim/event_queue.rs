@@ -115,36 +115,39 @@ impl Moments {
 
 /// A queue of all events other than the ends of jobs.
 pub(super) struct EventQueue<E> {
-    heap: BinaryHeap<Entry<E>>,
+    heap: BinaryHeap<Scheduled<E>>,
     numbers: u64,
 }
 
-struct Entry<E> {
-    at: f64,
-    number: u64,
-    event: E,
+/// An event with its time. The earliest is the greatest, so that a `BinaryHeap` yields it first.
+#[derive(Clone, Copy)]
+pub(super) struct Scheduled<E> {
+    pub(super) at: f64,
+    /// Orders events of the same time.
+    pub(super) number: u64,
+    pub(super) event: E,
 }
 
-impl<E> Ord for Entry<E> {
-    fn cmp(&self, other: &Entry<E>) -> Ordering {
+impl<E> Ord for Scheduled<E> {
+    fn cmp(&self, other: &Scheduled<E>) -> Ordering {
         let by_time = other.at.total_cmp(&self.at);
         by_time.then(other.number.cmp(&self.number))
     }
 }
 
-impl<E> PartialOrd for Entry<E> {
-    fn partial_cmp(&self, other: &Entry<E>) -> Option<Ordering> {
+impl<E> PartialOrd for Scheduled<E> {
+    fn partial_cmp(&self, other: &Scheduled<E>) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl<E> PartialEq for Entry<E> {
-    fn eq(&self, other: &Entry<E>) -> bool {
+impl<E> PartialEq for Scheduled<E> {
+    fn eq(&self, other: &Scheduled<E>) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl<E> Eq for Entry<E> {}
+impl<E> Eq for Scheduled<E> {}
 
 impl<E> EventQueue<E> {
     pub(super) fn new() -> EventQueue<E> {
@@ -156,7 +159,7 @@ impl<E> EventQueue<E> {
 
     pub(super) fn add(&mut self, at: f64, event: E) {
         self.numbers += 1;
-        self.heap.push(Entry {
+        self.heap.push(Scheduled {
             at,
             number: self.numbers,
             event,

@@ -138,8 +138,6 @@ pub struct RunResult {
     /// Share of its own cores that each backend used.
     pub utilisation: Vec<f64>,
     pub weights: Vec<u16>,
-    /// All requests of the run, including those outside the measured interval.
-    pub simulated: u64,
 }
 
 /// The longest duration that is recorded exactly: an hour, in microseconds.
@@ -176,7 +174,6 @@ impl RunResult {
             kinds: Vec::new(),
             utilisation: Vec::new(),
             weights,
-            simulated: 0,
         }
     }
 

@@ -7,10 +7,11 @@
 //! job is done when `given` has grown by the work of the job since it started. If the rate changes,
 //! because of an arrival or contention, no job has to be updated.
 
-use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 
 use strum::{EnumString, VariantNames};
+
+use crate::event_queue::Scheduled;
 
 /// The scheduling of jobs on the cores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, VariantNames)]
@@ -29,37 +30,6 @@ pub(super) struct Job {
     pub(super) generation: u32,
 }
 
-/// A running job, and the value of `given` at which it is done. The job that is done first compares
-/// as the greatest, because `BinaryHeap` returns the greatest.
-#[derive(Clone, Copy)]
-struct RunningJob {
-    done: f64,
-    /// Of two jobs that are done at the same time, the lower number is first.
-    number: u64,
-    job: Job,
-}
-
-impl Ord for RunningJob {
-    fn cmp(&self, other: &RunningJob) -> Ordering {
-        let by_time = other.done.total_cmp(&self.done);
-        by_time.then(other.number.cmp(&self.number))
-    }
-}
-
-impl PartialOrd for RunningJob {
-    fn partial_cmp(&self, other: &RunningJob) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for RunningJob {
-    fn eq(&self, other: &RunningJob) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for RunningJob {}
-
 /// The cores and jobs of one backend.
 pub(super) struct SimulatedServer {
     discipline: Discipline,
@@ -71,7 +41,8 @@ pub(super) struct SimulatedServer {
     given: f64,
     /// Time of the last update of `given`.
     at: f64,
-    running: BinaryHeap<RunningJob>,
+    /// Running jobs, each scheduled at the value of `given` at which it is done.
+    running: BinaryHeap<Scheduled<Job>>,
     /// Number of jobs in `running` that were abandoned.
     abandoned: usize,
     waiting: VecDeque<(Job, f64)>,
@@ -147,26 +118,26 @@ impl SimulatedServer {
     /// needed.
     pub(super) fn next(&mut self, is_alive: impl Fn(Job) -> bool) -> Option<f64> {
         while let Some(first) = self.running.peek()
-            && !is_alive(first.job)
+            && !is_alive(first.event)
         {
             self.running.pop();
             self.abandoned -= 1;
         }
         let first = self.running.peek()?;
         let rate = self.rate();
-        (rate > 0.0).then(|| self.at + (first.done - self.given).max(0.0) / rate)
+        (rate > 0.0).then(|| self.at + (first.at - self.given).max(0.0) / rate)
     }
 
     /// Returns the job that is done next, after a call of [`SimulatedServer::next`].
     pub(super) fn first(&self) -> Option<Job> {
-        self.running.peek().map(|first| first.job)
+        self.running.peek().map(|first| first.event)
     }
 
     /// Gives more work to the job that is done at `now`, which keeps its core.
     pub(super) fn extend(&mut self, now: f64, work: f64) {
         self.advance(now);
         if let Some(mut first) = self.running.peek_mut() {
-            first.done += work;
+            first.at += work;
         }
     }
 
@@ -174,9 +145,9 @@ impl SimulatedServer {
     pub(super) fn finish(&mut self, now: f64) -> Option<Job> {
         self.advance(now);
         let first = self.running.pop()?;
-        self.given = self.given.max(first.done);
+        self.given = self.given.max(first.at);
         self.start_waiting();
-        Some(first.job)
+        Some(first.event)
     }
 
     fn busy(&self) -> usize {
@@ -216,10 +187,10 @@ impl SimulatedServer {
 
     fn start(&mut self, job: Job, work: f64) {
         self.numbers += 1;
-        self.running.push(RunningJob {
-            done: self.given + work,
+        self.running.push(Scheduled {
+            at: self.given + work,
             number: self.numbers,
-            job,
+            event: job,
         });
     }
 }

@@ -7,8 +7,8 @@
 //! WEIR_CHAOS_MINUTES=60 cargo test --test chaos_cluster -- faults --ignored --nocapture
 //! ```
 //!
-//! tests/chaos/README.md lists the other variables. The tests need root, `ip`, `nft`, etcd, keepalived
-//! and a C compiler.
+//! tests/chaos/README.md lists the other variables. The tests need root, `ip`, `nft`, etcd,
+//! keepalived and a C compiler.
 
 #![allow(
     clippy::unwrap_used,

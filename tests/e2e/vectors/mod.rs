@@ -1,5 +1,5 @@
-//! The byte vectors of tests/fixtures/vectors, replayed through the proxy: backends get canonical requests,
-//! clients get well-formed responses, and neither side waits forever.
+//! The byte vectors of tests/fixtures/vectors, replayed through the proxy: backends get canonical
+//! requests, clients get well-formed responses, and neither side waits forever.
 
 mod attacks;
 mod requests;

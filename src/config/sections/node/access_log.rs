@@ -1,5 +1,6 @@
 //! `[access_log]`: the format and the destination of the access log.
 
+use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -62,6 +63,15 @@ pub enum LogReceiver {
     Udp(SocketAddr),
     /// A unix socket.
     Unix(PathBuf),
+}
+
+impl fmt::Display for LogReceiver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LogReceiver::Udp(address) => address.fmt(f),
+            LogReceiver::Unix(path) => path.display().fmt(f),
+        }
+    }
 }
 
 strings! {

@@ -16,7 +16,6 @@ use weir_telemetry::quantiles::quantiles;
 use super::{AttentionList, quoted};
 use crate::ApiContext;
 use crate::inquiries::WorkerReplies;
-use crate::recent::locked;
 
 /// Minimum time between the end of one scan and the start of the next.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -41,7 +40,7 @@ pub(crate) async fn scan_for_hanging(sources: &Arc<ApiContext>) {
     let mut groups = table.groups.iter();
     let is_idle = groups.all(|group| group.load.in_flight() == 0 && group.queue.waiting() == 0);
     {
-        let mut state = locked(&sources.hanging.0);
+        let mut state = sources.hanging.0.lock();
         let age = state.ended.map(|ended| ended.elapsed());
         if is_idle || age.is_some_and(|age| age > HANGING_AFTER) {
             state.found.clear();
@@ -62,7 +61,7 @@ async fn scan(sources: Arc<ApiContext>) {
     for (place, requests) in replies.received().flat_map(|dump| dump.hanging) {
         found.entry(place).or_default().add(requests);
     }
-    *locked(&sources.hanging.0) = HangingScanState {
+    *sources.hanging.0.lock() = HangingScanState {
         is_running: false,
         ended: Some(Instant::now()),
         found,
@@ -70,7 +69,7 @@ async fn scan(sources: Arc<ApiContext>) {
 }
 
 pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, view: &TableMetadata) {
-    let state = locked(&sources.hanging.0);
+    let state = sources.hanging.0.lock();
     if state.found.is_empty() {
         return;
     }

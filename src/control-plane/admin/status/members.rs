@@ -46,14 +46,12 @@ fn this(view: &ClusterView) -> Member {
 fn other(cluster: &ClusterHandle, view: &ClusterView, peer: &cluster::Peer) -> Member {
     Member {
         node: peer.member.name.to_string(),
-        this: false,
         address: Some(peer.member.address.to_string()),
         generation: Some(peer.member.generation),
         since_ms: Some(cluster.age_millis(peer.changed_at)),
         heard_ms: peer.heard.map(|heard| cluster.age_millis(heard)),
         differs: view.differs(peer),
         certificates_differ: view.has_other_certificates(peer),
-        clock_ahead_seconds: None,
         standing: peer.standing.name().into(),
         reported: peer.state.as_ref().map(reported),
         ..with_version(peer.version.as_ref())

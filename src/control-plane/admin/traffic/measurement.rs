@@ -138,7 +138,7 @@ impl CounterReading {
 }
 
 /// The load measured at a vertex.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct VertexLoad {
     pub(super) tally: RequestVolume,
     pub(super) health: TrafficHealth,
@@ -150,21 +150,6 @@ pub(super) struct VertexLoad {
     pub(super) errors: f64,
     pub(super) attempts: AttemptCounts,
     pub(super) brief: Option<Box<HealthBrief>>,
-}
-
-impl Default for VertexLoad {
-    fn default() -> VertexLoad {
-        VertexLoad {
-            tally: RequestVolume::default(),
-            health: TrafficHealth::Good,
-            note: None,
-            up: 0,
-            in_flight: 0,
-            errors: 0.0,
-            attempts: AttemptCounts::default(),
-            brief: None,
-        }
-    }
 }
 
 impl VertexLoad {

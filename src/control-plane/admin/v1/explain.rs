@@ -32,7 +32,7 @@ use super::rpc::read;
 use crate::ApiContext;
 use crate::access::ApiUser;
 use crate::budget::Budget;
-use crate::problem::{invalid, problem, rejected};
+use crate::problem::{problem, rejected};
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -125,9 +125,6 @@ fn explained(sources: &ApiContext, user: &ApiUser, body: Section) -> Response {
     let table = &*view.table;
     let listener = match select_listener(table, &asks) {
         Ok(listener) => listener,
-        Err(ChangeError::Invalid(errors)) => {
-            return invalid(StatusCode::UNPROCESSABLE_ENTITY, &errors);
-        }
         Err(rejection) => return rejected(&rejection, &[]),
     };
     let now_micros = unix_micros();
@@ -170,13 +167,10 @@ fn select_listener<'t>(table: &'t Table, asks: &Asks) -> Result<&'t Listener, Ch
             }
         }
         let names: BTreeSet<&str> = listeners.map(|listener| &*listener.config.name).collect();
-        return Err(ChangeError::Invalid(vec![ObjectError {
-            object: None,
-            field: "listener".to_owned(),
-            problem: format!("there are {} listeners", names.len()),
-            fix: "name one of them, as with weir explain --listener NAME".to_owned(),
-            missing: None,
-        }]));
+        let problem = format!("there are {} listeners", names.len());
+        let fix = "name one of them, as with weir explain --listener NAME";
+        let error = ObjectError::in_field("listener", problem, fix);
+        return Err(ChangeError::Invalid(vec![error]));
     };
     listeners
         .map(|listener| &**listener)

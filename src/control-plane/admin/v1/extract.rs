@@ -193,12 +193,7 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
     ) -> Result<Self, Response> {
         let Query(parameters) = Query::<ChangeParameters>::try_from_uri(&parts.uri)
             .map_err(|error| bad_request(&format!("query: {}", error.body_text())))?;
-        let seconds = parameters.timeout;
-        if seconds.is_some_and(|seconds| !(1..=WAIT_SECONDS_MAX).contains(&seconds)) {
-            return Err(bad_request(&format!(
-                "query: timeout: must be 1 to {WAIT_SECONDS_MAX} seconds"
-            )));
-        }
+        let timeout = checked_timeout(parameters.timeout).map_err(|detail| bad_request(&detail))?;
         let whom = match parameters.wait.as_deref() {
             None => None,
             Some("cluster") if sources.node.cluster.is_some() => Some(WaitFor::Cluster),
@@ -210,7 +205,6 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
             Some("node") => Some(WaitFor::Node),
             Some(_) => return Err(bad_request("query: wait: write \"node\" or \"cluster\"")),
         };
-        let time = seconds.map_or(WAIT_DEFAULT, Duration::from_secs);
         let place = match (parameters.before, parameters.after) {
             (Some(_), Some(_)) => return Err(bad_request("query: use before or after, not both")),
             (Some(name), None) => Some(SiblingPosition::Before(name.into())),
@@ -231,17 +225,27 @@ impl FromRequestParts<Arc<ApiContext>> for ChangeParams {
             user: user.clone(),
             budget: budget.clone(),
             matching,
-            wait: whom.map(|whom| (whom, time)),
+            wait: whom.map(|whom| (whom, timeout.unwrap_or(WAIT_DEFAULT))),
             place,
             trial,
             force: parameters.force.unwrap_or(false),
-            timeout: seconds.map(Duration::from_secs),
+            timeout,
         })
     }
 }
 
 fn no_user() -> Response {
     problem(StatusCode::UNAUTHORIZED, "the request has no user")
+}
+
+/// Checks the query parameter `timeout`.
+pub(super) fn checked_timeout(seconds: Option<u64>) -> Result<Option<Duration>, String> {
+    if seconds.is_some_and(|seconds| !(1..=WAIT_SECONDS_MAX).contains(&seconds)) {
+        return Err(format!(
+            "query: timeout: must be 1 to {WAIT_SECONDS_MAX} seconds"
+        ));
+    }
+    Ok(seconds.map(Duration::from_secs))
 }
 
 fn matching(headers: &HeaderMap) -> Result<Matching, String> {

@@ -17,7 +17,7 @@ use weir_control::changes::request::ChangeError;
 use weir_document::{Family, ObjectPath};
 use weir_state::IdleBackend;
 
-use super::extract::{ObjectPathParam, QueryParams, WAIT_DEFAULT};
+use super::extract::{ObjectPathParam, QueryParams, WAIT_DEFAULT, checked_timeout};
 use super::{pages, waiting};
 use crate::ApiContext;
 use crate::connection_limit::WAIT_SECONDS_MAX;
@@ -37,26 +37,16 @@ pub(super) async fn wait(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,
     QueryParams(params): QueryParams<IdleParams>,
-) -> Response {
-    let seconds = params.timeout.unwrap_or(WAIT_DEFAULT.as_secs());
-    if !(1..=WAIT_SECONDS_MAX).contains(&seconds) {
-        return bad_request(&format!(
-            "query: timeout: must be 1 to {WAIT_SECONDS_MAX} seconds"
-        ));
-    }
-    let within = Duration::from_secs(seconds);
+) -> Result<Response, Response> {
+    let timeout = checked_timeout(params.timeout).map_err(|detail| bad_request(&detail))?;
+    let within = timeout.unwrap_or(WAIT_DEFAULT);
     let deadline = Instant::now() + within;
     let node = &sources.node;
     let is_shared = node.store.following.is_some();
-    if let Err(late) = waiting::adopted(&sources, &node.handle.snapshot(), is_shared, within).await
-    {
-        return late;
-    }
+    waiting::adopted(&sources, &node.handle.snapshot(), is_shared, within).await?;
     let since = node.monitor.now();
     loop {
-        if let Err(rejection) = check_withdrawn(&sources, &path) {
-            return rejected(&rejection, &[]);
-        }
+        check_withdrawn(&sources, &path).map_err(|rejection| rejected(&rejection, &[]))?;
         let cluster = node
             .cluster
             .as_ref()
@@ -85,14 +75,14 @@ pub(super) async fn wait(
             .collect();
         if busy.is_empty() {
             let given_up = cluster.iter().flat_map(|view| view.given_up());
-            return pages::json(&IdleBackend {
+            return Ok(pages::json(&IdleBackend {
                 path: path.to_string(),
                 not_waited_for: given_up.map(|peer| peer.member.name.to_string()).collect(),
-            });
+            }));
         }
         if Instant::now() >= deadline {
             let detail = format!("{path} is not idle: {}", busy.join(", "));
-            return problem(StatusCode::GATEWAY_TIMEOUT, &detail);
+            return Err(problem(StatusCode::GATEWAY_TIMEOUT, &detail));
         }
         sleep(LOOK_EVERY).await;
     }

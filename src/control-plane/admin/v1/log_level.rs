@@ -22,18 +22,15 @@ pub(super) async fn show() -> Response {
     }
 }
 
-pub(super) async fn set(_: NoTrial, JsonObject(body): JsonObject) -> Response {
-    let wanted: CurrentLogLevel = match read(body) {
-        Ok(wanted) => wanted,
-        Err(response) => return *response,
-    };
+pub(super) async fn set(_: NoTrial, JsonObject(body): JsonObject) -> Result<Response, Response> {
+    let wanted: CurrentLogLevel = read(body).map_err(|response| *response)?;
     let Some(level) = LogLevel::ALL
         .iter()
         .find(|level| level.name() == wanted.level)
     else {
         let detail = "level: write error, warn, info, debug or trace";
-        return problem(StatusCode::UNPROCESSABLE_ENTITY, detail);
+        return Err(problem(StatusCode::UNPROCESSABLE_ENTITY, detail));
     };
     log_level::set(*level);
-    show().await
+    Ok(show().await)
 }

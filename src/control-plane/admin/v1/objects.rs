@@ -116,18 +116,12 @@ pub(super) async fn remove(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,
     asked: ChangeParams,
-) -> Response {
+) -> Result<Response, Response> {
     let conditions = asked.conditions(std::slice::from_ref(&path));
     let op = Operation::Delete { path: path.clone() };
-    match asked.change(&sources, vec![op], conditions).await {
-        Ok(made) => made.respond(
-            StatusCode::OK,
-            &PathBody {
-                path: path.to_string(),
-            },
-        ),
-        Err(rejection) => rejection,
-    }
+    let made = asked.change(&sources, vec![op], conditions).await?;
+    let path = path.to_string();
+    Ok(made.respond(StatusCode::OK, &PathBody { path }))
 }
 
 /// Applies one operation to an object and responds with its new value.

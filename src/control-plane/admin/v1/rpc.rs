@@ -3,8 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
@@ -15,7 +14,7 @@ use weir_control::changes::request::{AppliedChange, ChangeError};
 use weir_control::changes::servers::{NoServer, server_put};
 use weir_document::{ObjectError, ObjectPath, Operation, Section};
 
-use super::extract::{ChangeParams, JsonObject, OptionalJsonObject};
+use super::extract::{ChangeParams, JsonObject, OptionalJsonObject, QueryParams};
 use super::objects::{shown, tagged, with_new_value};
 use super::trial::NoTrial;
 use crate::ApiContext;
@@ -70,32 +69,27 @@ pub(super) async fn add_server(
     State(sources): State<Arc<ApiContext>>,
     params: ChangeParams,
     JsonObject(body): JsonObject,
-) -> Response {
+) -> Result<Response, Response> {
     let Added {
         group,
         server_id,
         address,
         weight,
-    } = match read(body) {
-        Ok(added) => added,
-        Err(rejection) => return *rejection,
-    };
+    } = read(body).map_err(|rejection| *rejection)?;
     let handle = &sources.node.handle;
     let path = match handle.server_path(group.as_deref(), &server_id).await {
         Ok(path) => path,
         Err(rejection) => return respond(&sources, &params, None, Err(rejection)).await,
     };
     let put = [server_put(&path, &address, weight)];
-    if let Err(rejection) = params.check_trial(&sources, &put).await {
-        return rejection;
-    }
+    params.check_trial(&sources, &put).await?;
     let mut conditions = params.conditions(std::slice::from_ref(&path));
     conditions.absent.push(path.clone());
     let added = params.budget.submit(put.into(), conditions).await;
     let added = handle.accept_identical(added, &address, weight);
     if let Err(ChangeError::Exists(path)) = &added {
         let detail = format!("{path} already exists with a different address or weight");
-        return problem(StatusCode::CONFLICT, &detail);
+        return Err(problem(StatusCode::CONFLICT, &detail));
     }
     respond(&sources, &params, Some(&path), added).await
 }
@@ -104,15 +98,10 @@ pub(super) async fn remove_server(
     State(sources): State<Arc<ApiContext>>,
     params: ChangeParams,
     JsonObject(body): JsonObject,
-) -> Response {
-    let path = match named_server(&sources, &params, body).await {
-        Ok(path) => path,
-        Err(rejection) => return rejection,
-    };
+) -> Result<Response, Response> {
+    let path = named_server(&sources, &params, body).await?;
     let delete = [Operation::Delete { path: path.clone() }];
-    if let Err(rejection) = params.check_trial(&sources, &delete).await {
-        return rejection;
-    }
+    params.check_trial(&sources, &delete).await?;
     let conditions = params.conditions(std::slice::from_ref(&path));
     let removed = params.budget.submit(delete.into(), conditions).await;
     respond(&sources, &params, None, removed).await
@@ -123,7 +112,7 @@ pub(super) async fn health_check_passed(
     _: NoTrial,
     params: ChangeParams,
     JsonObject(body): JsonObject,
-) -> Response {
+) -> Result<Response, Response> {
     verdict(&sources, &params, body, true).await
 }
 
@@ -132,7 +121,7 @@ pub(super) async fn health_check_failed(
     _: NoTrial,
     params: ChangeParams,
     JsonObject(body): JsonObject,
-) -> Response {
+) -> Result<Response, Response> {
     verdict(&sources, &params, body, false).await
 }
 
@@ -141,23 +130,16 @@ async fn verdict(
     params: &ChangeParams,
     body: Section,
     passed: bool,
-) -> Response {
-    let path = match named_server(sources, params, body).await {
-        Ok(path) => path,
-        Err(rejection) => return rejection,
-    };
+) -> Result<Response, Response> {
+    let path = named_server(sources, params, body).await?;
     let conditions = params.conditions(std::slice::from_ref(&path));
     let handle = &sources.node.handle;
     let judged = handle.judge_server_at(&path, passed, conditions).await;
-    match params.made(sources, judged, &[]).await {
-        Ok(mut made) => {
-            // Nodes without a common store send these results to each other.
-            made.this_node_only = false;
-            let after = &made.done.after;
-            made.respond(StatusCode::OK, &shown(after, &after.document, &path))
-        }
-        Err(rejection) => rejection,
-    }
+    let mut made = params.made(sources, judged, &[]).await?;
+    // Nodes without a common store send these results to each other.
+    made.this_node_only = false;
+    let after = &made.done.after;
+    Ok(made.respond(StatusCode::OK, &shown(after, &after.document, &path)))
 }
 
 /// Returns the path of the server that a body names.
@@ -175,12 +157,9 @@ async fn named_server(
 /// Responds to GET, which has the arguments in the query.
 pub(super) async fn next_server_by_query(
     State(sources): State<Arc<ApiContext>>,
-    next: Result<Query<Next>, QueryRejection>,
+    QueryParams(next): QueryParams<Next>,
 ) -> Response {
-    match next {
-        Ok(Query(next)) => chosen(&sources, &next),
-        Err(error) => problem(StatusCode::BAD_REQUEST, &error.body_text()),
-    }
+    chosen(&sources, &next)
 }
 
 /// Responds to POST, with or without a body.
@@ -226,13 +205,7 @@ pub(super) fn read<T: DeserializeOwned>(body: Section) -> Result<T, Box<Response
         } else {
             String::new()
         };
-        let flaw = ObjectError {
-            object: None,
-            field,
-            problem: text,
-            fix: "see /v1/openapi.json".to_owned(),
-            missing: None,
-        };
+        let flaw = ObjectError::in_field(field, text, "see /v1/openapi.json");
         Box::new(invalid(StatusCode::UNPROCESSABLE_ENTITY, &[flaw]))
     })
 }
@@ -242,19 +215,19 @@ async fn respond(
     params: &ChangeParams,
     path: Option<&ObjectPath>,
     done: Result<AppliedChange, ChangeError>,
-) -> Response {
+) -> Result<Response, Response> {
     // A removal that makes other objects invalid conflicts with the existing configuration.
-    let done = match done {
-        Err(ChangeError::Invalid(errors)) if path.is_none() && in_objects(&errors) => {
-            return invalid(StatusCode::CONFLICT, &errors);
-        }
-        done => done,
-    };
-    match (params.made(sources, done, &[]).await, path) {
-        (Ok(made), Some(path)) => with_new_value(sources, &made, StatusCode::OK, path),
-        (Ok(made), None) => made.respond(StatusCode::OK, &()),
-        (Err(rejection), _) => rejection,
+    if let Err(ChangeError::Invalid(errors)) = &done
+        && path.is_none()
+        && in_objects(errors)
+    {
+        return Err(invalid(StatusCode::CONFLICT, errors));
     }
+    let made = params.made(sources, done, &[]).await?;
+    Ok(match path {
+        Some(path) => with_new_value(sources, &made, StatusCode::OK, path),
+        None => made.respond(StatusCode::OK, &()),
+    })
 }
 
 /// Reports whether the errors are in objects rather than in the request.

@@ -62,15 +62,9 @@ pub(super) async fn drain(
     match parse_drain(&body) {
         Ok(value) => patch(&sources, &params, path, value).await,
         Err((field, problem)) => {
-            let error = ObjectError {
-                object: Some(path),
-                field,
-                problem,
-                fix: "write timeout as \"10m\" (at most 24h) or \"none\", or else close_within as \
-                      \"10m\", and no other key"
-                    .to_owned(),
-                missing: None,
-            };
+            let fix = "write timeout as \"10m\" (at most 24h) or \"none\", or else close_within as \
+                      \"10m\", and no other key";
+            let error = ObjectError::new(&path, field, problem, fix);
             invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error])
         }
     }
@@ -163,13 +157,9 @@ pub(super) async fn node_state(
     let named = value.get("state").and_then(Value::as_str);
     let state = named.and_then(|name| name.parse::<OperatorState>().ok());
     let (Some(state), 1) = (state, value.len()) else {
-        let error = ObjectError {
-            object: Some(path),
-            field: "state".to_owned(),
-            problem: "is missing, unknown, or not the only key".to_owned(),
-            fix: "write \"drain\", \"maint\" or \"ready\", and no other key".to_owned(),
-            missing: None,
-        };
+        let problem = "is missing, unknown, or not the only key";
+        let fix = "write \"drain\", \"maint\" or \"ready\", and no other key";
+        let error = ObjectError::new(&path, "state", problem, fix);
         return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]);
     };
     if sources.node.handle.health().is_handed_over() {
@@ -283,18 +273,18 @@ async fn one_key(
     let set = value.get(key).is_some_and(|value| !value.is_null());
     if !set || value.len() > 1 {
         let other = value.keys().find(|found| *found != key);
-        let error = ObjectError {
-            object: Some(path),
-            field: other.map_or(key, |other| other).to_owned(),
-            problem: if set {
-                "is not allowed here"
-            } else {
-                "is missing"
-            }
-            .to_owned(),
-            fix: format!("write {key} and no other key"),
-            missing: None,
+        let field = other.map_or(key, |other| other);
+        let problem = if set {
+            "is not allowed here"
+        } else {
+            "is missing"
         };
+        let error = ObjectError::new(
+            &path,
+            field,
+            problem,
+            format!("write {key} and no other key"),
+        );
         return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]);
     }
     patch(sources, params, path, value).await

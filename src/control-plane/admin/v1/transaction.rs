@@ -85,34 +85,25 @@ pub(super) async fn run(
     State(sources): State<Arc<ApiContext>>,
     params: ChangeParams,
     JsonObject(body): JsonObject,
-) -> Response {
-    let ops = match read(body) {
-        Ok(ops) => ops,
-        Err(field_error) => return invalid(StatusCode::UNPROCESSABLE_ENTITY, &[field_error]),
-    };
+) -> Result<Response, Response> {
+    let ops = read(body).map_err(|error| invalid(StatusCode::UNPROCESSABLE_ENTITY, &[error]))?;
     let is_undo = matches!(ops[..], [Operation::Undo { .. }]);
     let bytes = undo_bytes(&sources.node.handle.snapshot().document, &ops);
-    if let Err(over) = params.budget.reserve(bytes).await {
-        return over.into();
-    }
+    params.budget.reserve(bytes).await?;
     let mut paths = paths(&ops);
     let conditions = params.conditions(&paths);
-    match holds::change(&sources, &params, ops, conditions).await {
-        Ok((made, holds)) => {
-            if is_undo {
-                paths = made
-                    .done
-                    .after
-                    .document
-                    .changed_paths(&made.done.before)
-                    .cloned()
-                    .collect();
-            }
-            let paths = paths.iter().map(ToString::to_string).collect();
-            made.respond(StatusCode::OK, &CommittedPaths { paths, holds })
-        }
-        Err(rejection) => rejection,
+    let (made, holds) = holds::change(&sources, &params, ops, conditions).await?;
+    if is_undo {
+        paths = made
+            .done
+            .after
+            .document
+            .changed_paths(&made.done.before)
+            .cloned()
+            .collect();
     }
+    let paths = paths.iter().map(ToString::to_string).collect();
+    Ok(made.respond(StatusCode::OK, &CommittedPaths { paths, holds }))
 }
 
 /// Returns the objects that the operations change.
@@ -218,16 +209,9 @@ fn read_path(path: &str, operation: &str) -> Result<ObjectPath, ObjectError> {
 }
 
 fn field_error(field: &str, problem: String) -> ObjectError {
-    ObjectError {
-        object: None,
-        field: field.to_owned(),
-        problem,
-        fix:
-            "write {\"operations\": [{\"op\": \"put\", \"path\": \"groups/app\", \"value\": {}}]} \
-              with op put, patch, delete, merge or undo"
-                .to_owned(),
-        missing: None,
-    }
+    let fix = "write {\"operations\": [{\"op\": \"put\", \"path\": \"groups/app\", \
+               \"value\": {}}]} with op put, patch, delete, merge or undo";
+    ObjectError::in_field(field, problem, fix)
 }
 
 #[cfg(test)]

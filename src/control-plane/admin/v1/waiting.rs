@@ -93,7 +93,7 @@ pub(super) async fn adopted(
         let detail =
             format!("epoch {epoch} is stored and published, but not yet adopted by all workers");
         let stragglers = ("stragglers", json!(workers));
-        return Err(late(&detail, epoch.revision(), &[stragglers]));
+        return Err(late(&detail, epoch.revision(), stragglers));
     }
     if !everywhere {
         return Ok(Vec::new());
@@ -115,7 +115,7 @@ pub(super) async fn adopted(
             format!("epoch {epoch} is served here, but not yet by {names}")
         };
         let missing: Vec<MissingNode> = missing.iter().map(shown).collect();
-        late(&detail, epoch.revision(), &[("missing", json!(missing))])
+        late(&detail, epoch.revision(), ("missing", json!(missing)))
     })
 }
 
@@ -129,8 +129,7 @@ fn shown(lagging: &LaggingNode) -> MissingNode {
     }
 }
 
-fn late(detail: &str, epoch: u64, members: &[(&str, Value)]) -> Response {
-    let mut all = vec![("epoch", Value::from(epoch))];
-    all.extend_from_slice(members);
-    problem_with(StatusCode::GATEWAY_TIMEOUT, detail, &all)
+fn late(detail: &str, epoch: u64, behind: (&str, Value)) -> Response {
+    let members = [("epoch", epoch.into()), behind];
+    problem_with(StatusCode::GATEWAY_TIMEOUT, detail, &members)
 }

@@ -56,6 +56,7 @@ pub(super) struct HeldSlots {
     has_resumed: bool,
 }
 
+#[derive(Default)]
 struct HeldLimit {
     max: u32,
     /// The slots that this node may use; `None` until the first assignment.
@@ -97,11 +98,7 @@ impl HeldSlots {
                 HeldLimit {
                     max: limit.max,
                     slots: part,
-                    number: 0,
-                    is_rest_used: false,
-                    assigned_at: Moment::ZERO,
-                    needed: RecentNeed::default(),
-                    last_report: None,
+                    ..HeldLimit::default()
                 }
             });
             held.max = limit.max;

@@ -181,6 +181,13 @@ impl CertificatePlaces {
             .collect()
     }
 
+    /// Returns the files of CA bundles, revocation lists and the certificates of groups.
+    fn other_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let bundles = self.ca_bundles.iter().flatten();
+        let identities = self.identities.iter().flatten();
+        bundles.chain(&self.revocations).chain(identities)
+    }
+
     /// Returns the files of the certificates in the directory, in the order of their names.
     fn in_directory(&self) -> Result<Vec<Paths>, String> {
         let Some(directory) = &self.directory else {
@@ -561,17 +568,11 @@ impl Memory {
         places: &Arc<CertificatePlaces>,
         names: &BTreeSet<OsString>,
     ) -> Option<Vec<Paths>> {
-        let mut others = places
-            .ca_bundles
-            .iter()
-            .flatten()
-            .chain(&places.revocations)
-            .chain(places.identities.iter().flatten());
         if !Arc::ptr_eq(places, &self.places)
             || self.directory_error.is_some()
             || names.len() > LOOKUPS_MAX
             || names.contains(OsStr::new("..data"))
-            || others.any(|path| is_named(path, names))
+            || places.other_files().any(|path| is_named(path, names))
         {
             return None;
         }

@@ -160,12 +160,7 @@ async fn run(
 /// Returns the paths to watch. To watch a directory, the path of any file in it is enough.
 fn watched(places: &CertificatePlaces) -> Vec<PathBuf> {
     let files = places.files().flatten();
-    let others = places
-        .ca_bundles
-        .iter()
-        .flatten()
-        .chain(&places.revocations)
-        .chain(places.identities.iter().flatten());
+    let others = places.other_files();
     let inside = places.directory.as_ref().map(|path| path.join("any.pem"));
     files.chain(others).cloned().chain(inside).collect()
 }

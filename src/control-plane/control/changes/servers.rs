@@ -289,11 +289,5 @@ fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Opt
 }
 
 fn field_error(field: &str, problem: String, fix: &str) -> ChangeError {
-    ChangeError::Invalid(vec![ObjectError {
-        object: None,
-        field: field.to_owned(),
-        problem,
-        fix: fix.to_owned(),
-        missing: None,
-    }])
+    ChangeError::Invalid(vec![ObjectError::in_field(field, problem, fix)])
 }

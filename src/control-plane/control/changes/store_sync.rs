@@ -13,8 +13,9 @@
 //! configuration, or replies that nothing would differ, it evaluates the change against a revision
 //! that was the newest after the change was received.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
+use std::mem::{Discriminant, discriminant};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -514,7 +515,7 @@ pub(crate) struct ReachabilityLog {
     /// The last message, and the time of the last one of each kind.
     sight: Reachability,
     /// One for each kind of reachability.
-    throttles: BTreeMap<&'static str, Throttle<Instant>>,
+    throttles: HashMap<Discriminant<Reachability>, Throttle<Instant>>,
 }
 
 impl ReachabilityLog {
@@ -522,7 +523,7 @@ impl ReachabilityLog {
         ReachabilityLog {
             feed: following.feed.clone(),
             sight: Reachability::default(),
-            throttles: BTreeMap::new(),
+            throttles: HashMap::new(),
         }
     }
 
@@ -545,11 +546,7 @@ impl ReachabilityLog {
     /// change with each attempt, because it names another member.
     pub(crate) fn log(&mut self, now: Instant) {
         let sight = &self.feed.borrow().sight;
-        let kind = match sight {
-            Reachability::Away(_) => "away",
-            Reachability::Current => "current",
-            Reachability::Untrusted(_) => "untrusted",
-        };
+        let kind = discriminant(sight);
         if *sight == self.sight || !self.throttles.entry(kind).or_default().admit(now) {
             return;
         }

@@ -83,6 +83,7 @@ pub(crate) struct Directives {
 }
 
 /// The state that `Changes` has reached.
+#[derive(Default)]
 pub(crate) struct ChangeStatus {
     pub(crate) config: Config,
     /// The last handover for which changes have paused and the store was closed.
@@ -128,10 +129,7 @@ pub(crate) fn link(mode: ChangeMode, config: Config) -> (ChangesLink, Supervisor
     let directives = watch::Sender::new(taken.clone());
     let (reports, status) = watch::channel(ChangeStatus {
         config,
-        handovers: 0,
-        reloads: 0,
-        followed: None,
-        failure: None,
+        ..ChangeStatus::default()
     });
     let of_changes = SupervisorLink {
         directives: directives.subscribe(),

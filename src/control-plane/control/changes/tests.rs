@@ -403,7 +403,7 @@ impl Handle {
         weight: u16,
     ) -> Result<AppliedChange, ChangeError> {
         let path = self.server_path(group, server_id).await?;
-        let put = crate::changes::servers::server_put(&path, address, weight);
+        let put = servers::server_put(&path, address, weight);
         let conditions = ChangeConditions {
             absent: vec![path],
             ..ChangeConditions::default()

@@ -4,6 +4,9 @@
 //! The health tracker notifies the cluster task of new findings, which must be sent. The cluster
 //! task notifies the tracker when findings of other nodes have changed a result.
 
+#[cfg(test)]
+mod testing;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -149,23 +152,6 @@ impl CheckSharing {
         circle.say_facts(&mut observers.findings);
         if observers.has_changed() {
             self.0.heard.notify_one();
-        }
-    }
-
-    /// Simulates that these nodes are present and serve, and that each has sent its findings.
-    #[cfg(test)]
-    pub(crate) fn hear_in_test(&self, nodes: &[NodeIdentity], words: &[FindingsMessage]) {
-        let now = self.now();
-        let there = nodes.iter().map(|member| weir_cluster::facts::ActiveNode {
-            member,
-            heard: Some(now),
-            serves: true,
-            version: 0,
-        });
-        let mut observers = self.lock();
-        observers.look_around(&there.collect::<Vec<_>>(), true, now);
-        for (from, words) in nodes.iter().zip(words) {
-            observers.handle(from, words.clone(), now);
         }
     }
 

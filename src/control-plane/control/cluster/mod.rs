@@ -13,7 +13,7 @@ mod rate_sharing;
 mod readiness;
 mod result_sharing;
 mod seeds;
-mod socket;
+pub(crate) mod socket;
 mod task;
 mod view;
 mod waiting;

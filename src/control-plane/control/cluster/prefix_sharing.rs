@@ -3,10 +3,11 @@
 use std::future::pending;
 use std::sync::{Arc, Weak};
 
-use tokio::time::{Interval, MissedTickBehavior, interval};
+use tokio::time::Interval;
 use weir_balance::backends::prefix::sharing::{MESSAGE_BYTES_MAX, PrefixSharing, REPORT_INTERVAL};
 use weir_balance::table::Table;
 use weir_cluster::{FACT_BYTES_MAX, Membership, Moment, NodeIdentity};
+use weir_runtime::clock::ticks;
 
 // A datagram has room for this much.
 const _: () = assert!(MESSAGE_BYTES_MAX <= FACT_BYTES_MAX);
@@ -20,12 +21,10 @@ pub(super) struct PrefixReports {
 
 impl PrefixReports {
     pub(super) fn new() -> PrefixReports {
-        let mut ticks = interval(REPORT_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         PrefixReports {
             sharing: PrefixSharing::default(),
             table: Weak::new(),
-            ticks,
+            ticks: ticks(REPORT_INTERVAL),
         }
     }
 

@@ -67,7 +67,7 @@ impl ClusterSocket {
         limits: LimitSharing,
     ) -> io::Result<ClusterSocket> {
         let keys = read_keys(settings)?;
-        let socket = bind(settings.bind, handed).await?;
+        let socket = bind("cluster.bind", settings.bind, handed).await?;
         // Many nodes respond to one event at the same time. The kernel may grant less.
         let _ = socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
         let duplicate = socket.as_fd().try_clone_to_owned()?;
@@ -211,12 +211,17 @@ impl Drop for ClusterSocket {
     }
 }
 
-async fn bind(at: SocketAddr, handed: Option<(SocketAddr, OwnedFd)>) -> io::Result<UdpSocket> {
+/// Takes the handed socket if it has this address, or binds a new one. Errors name the `key`.
+pub(crate) async fn bind(
+    key: &str,
+    at: SocketAddr,
+    handed: Option<(SocketAddr, OwnedFd)>,
+) -> io::Result<UdpSocket> {
     match handed {
         Some((address, fd)) if address == at => UdpSocket::from_std(fd.into()),
         _ => UdpSocket::bind(at).await,
     }
-    .map_err(|error| io::Error::new(error.kind(), format!("cluster.bind {at}: {error}")))
+    .map_err(|error| io::Error::new(error.kind(), format!("{key} {at}: {error}")))
 }
 
 fn new_membership(me: NodeIdentity, keys: ClusterKeys) -> Membership {

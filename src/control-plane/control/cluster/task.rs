@@ -8,13 +8,14 @@ use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, sleep_until};
 use weir_cluster::facts::{FactTable, Topic};
 use weir_cluster::quota::OtherNodes;
 use weir_cluster::{
     DATAGRAM_BYTES_MAX, Measurement, Membership, Moment, NodeIdentity, NodePhase, Peer,
     PeerMessage, PeerStatus,
 };
+use weir_runtime::clock::ticks;
 use weir_store::RegisteredNodes;
 use weir_telemetry::cluster::ClusterStats;
 
@@ -70,10 +71,8 @@ impl ClusterTask {
         mut seeds: watch::Receiver<Vec<SocketAddr>>,
         mut leave: oneshot::Receiver<()>,
     ) {
-        let mut look = interval(LOOK_EVERY);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut share = interval(SHARE_EVERY);
-        share.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut look = ticks(LOOK_EVERY);
+        let mut share = ticks(SHARE_EVERY);
         let mut prefixes = PrefixReports::new();
         let mut seeding = true;
         loop {

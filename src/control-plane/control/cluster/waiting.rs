@@ -17,7 +17,7 @@ use weir_store::Registered;
 use super::{ClusterHandle, ClusterView};
 
 /// A node that did not serve the awaited revision when it last reported.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LaggingNode {
     pub node: Arc<str>,
     /// Its status; none if it is registered and was never heard from.
@@ -42,10 +42,7 @@ impl ClusterView {
         };
         let unheard = self.unheard().map(|other| LaggingNode {
             node: Arc::clone(&other.node),
-            standing: None,
-            epoch: None,
-            workers: Vec::new(),
-            differs: false,
+            ..LaggingNode::default()
         });
         let missing = self.waited_for().filter_map(|peer| {
             let state = if self.is_new_run(peer) {

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng as _, SeedableRng as _};
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, timeout};
 use weir_balance::backends::judgement::ProbedLoad;
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
@@ -25,7 +25,7 @@ use weir_health::load_probe_schedule::LoadProbeSchedule;
 use weir_health::load_report::LoadReport;
 use weir_health::orca::{REPORT_BYTES_MAX, parse};
 use weir_host::http_client::HttpConnection;
-use weir_runtime::clock::{unix_micros, unix_time};
+use weir_runtime::clock::{ticks, unix_micros, unix_time};
 use weir_runtime::task::spawn;
 use weir_telemetry::stats::ControlStats;
 
@@ -147,8 +147,7 @@ impl LoadProber {
 
     /// Sends probes until the runtime stops.
     pub(super) async fn run(self) {
-        let mut turn = interval(TURN);
-        turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut turn = ticks(TURN);
         loop {
             if self.state().groups.is_empty() {
                 self.0.changed.notified().await;

@@ -15,6 +15,7 @@ use weir_config::HeartbeatConfig;
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_runtime::task::spawn;
 
+use crate::cluster::socket::bind;
 use crate::health::HealthHandle;
 
 /// The UDP socket for heartbeats. They are received from the call of `listen` until the socket is
@@ -36,16 +37,7 @@ impl HeartbeatSocket {
         config: &HeartbeatConfig,
         handed: Option<(SocketAddr, OwnedFd)>,
     ) -> io::Result<HeartbeatSocket> {
-        let bound = match handed {
-            Some((at, fd)) if at == config.udp => UdpSocket::from_std(fd.into()),
-            _ => UdpSocket::bind(config.udp).await,
-        };
-        let socket = bound.map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("heartbeat.udp {}: {error}", config.udp),
-            )
-        })?;
+        let socket = bind("heartbeat.udp", config.udp, handed).await?;
         Ok(HeartbeatSocket {
             address: config.udp,
             duplicate: socket.as_fd().try_clone_to_owned()?,

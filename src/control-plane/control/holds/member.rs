@@ -18,6 +18,7 @@ pub(super) enum MemberStep {
     Note(Option<u64>),
 }
 
+#[derive(Default)]
 pub(super) struct HoldMember {
     /// The first revision that it may serve.
     floor: Option<u64>,
@@ -32,9 +33,7 @@ impl HoldMember {
     pub(super) fn new(floor: Option<u64>) -> HoldMember {
         HoldMember {
             floor,
-            has_read: false,
-            noted: None,
-            reported: None,
+            ..HoldMember::default()
         }
     }
 

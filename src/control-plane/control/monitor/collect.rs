@@ -72,6 +72,7 @@ impl KnownBackend {
 }
 
 /// State that measurements keep from one second to the next.
+#[derive(Default)]
 pub(super) struct Sampler {
     workers: Vec<Arc<WorkerStats>>,
     pub(super) backends: BTreeMap<u64, CountedBackend>,
@@ -94,16 +95,8 @@ impl Sampler {
     pub(super) fn new(workers: Vec<Arc<WorkerStats>>) -> Sampler {
         Sampler {
             workers,
-            backends: BTreeMap::new(),
-            known: Vec::new(),
-            table: None,
-            old_requests: OldRequests::default(),
-            listeners: Vec::new(),
-            had_claims: false,
-            idle_at: None,
-            capacity: 0,
             memory_bytes: crate::process::memory_of_machine(),
-            cpu: None,
+            ..Sampler::default()
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) use exchange::TELL_EVERY;
 pub use in_flight::OldRequests;
 pub use page::MonitorQuery;
 use tokio::sync::Notify;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 use weir_balance::backends::policy::ZoneId;
 use weir_balance::table::Table;
 use weir_cluster::{Measurement, Moment, NodeIdentity};
@@ -48,7 +48,7 @@ use self::traffic::ClusterTraffic;
 use self::zones::ZoneTraffic;
 use crate::health::HealthHandle;
 use crate::shard_keys::ShardKeys;
-use weir_runtime::clock::unix_time;
+use weir_runtime::clock::{ticks, unix_time};
 use weir_runtime::cpu::yield_cpu::{yield_to_workers, yielding};
 use weir_runtime::task::spawn;
 
@@ -157,8 +157,7 @@ impl Monitor {
     pub(crate) fn start(&self) {
         let monitor = self.clone();
         spawn(async move {
-            let mut turn = interval(MEASURE_EVERY);
-            turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut turn = ticks(MEASURE_EVERY);
             loop {
                 turn.tick().await;
                 monitor.measure();

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
 use weir_balance::table_changes::ChangedGroup;
 use weir_base::address::Address;
 use weir_base::id::BackendSlot;
@@ -18,6 +17,7 @@ use weir_cluster::Moment;
 use weir_config::Scrape;
 use weir_health::load_report::LoadReport;
 use weir_health::metrics::{MetricNames, MetricsPage, MetricsReader, is_counter, read};
+use weir_runtime::clock::ticks;
 use weir_runtime::task::{spawn, spawn_blocking};
 
 use super::Monitor;
@@ -146,8 +146,7 @@ async fn parse(text: String, scrape: Arc<Scrape>) -> Option<MetricsPage> {
 
 /// Reads metrics until the runtime stops.
 pub(super) async fn run(monitor: Monitor) {
-    let mut turn = interval(TURN);
-    turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut turn = ticks(TURN);
     loop {
         if monitor.state().scraped.is_empty() {
             monitor.0.changed.notified().await;

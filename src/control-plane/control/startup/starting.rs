@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 use weir_config::{Config, StoreConfig};
 use weir_host::admin_paths;
 use weir_planner::compile::Resolved;
+use weir_runtime::clock::ticks;
 use weir_runtime::kick_waiter::KickWaiter;
 use weir_runtime::task::{spawn, spawn_blocking};
 use weir_store::Following;
@@ -326,13 +327,6 @@ impl StartingParts {
             resources: Arc::clone(&setup.gauges),
         }
     }
-}
-
-/// Returns an interval that does not make up for missed ticks.
-fn ticks(period: Duration) -> Interval {
-    let mut ticks = interval(period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }
 
 fn store_sync(

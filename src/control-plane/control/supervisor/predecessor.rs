@@ -15,7 +15,7 @@ use weir_base::epoch::Epoch;
 use crate::changes::request::Snapshot;
 use crate::process::signals::ControlSignal;
 use crate::tables::publisher::PublishProgress;
-use crate::upgrade::{FollowedConfig, UpgradeOutbox};
+use crate::upgrade::{FollowedConfig, UpgradeOutbox, records_since};
 
 /// The process from before an upgrade, until it has ended.
 pub(crate) struct Predecessor {
@@ -73,19 +73,11 @@ impl Predecessor {
                     .as_ref()
                     .map(|sent| sent.document.clone())
                     .unwrap_or_default();
-                let writes = current.document.records_since(&before).into_iter();
                 self.outbox.config(FollowedConfig {
                     epoch: current.epoch.0,
                     process: current.process.clone(),
                     is_whole: sent.is_none(),
-                    writes: writes
-                        .map(|(key, it)| {
-                            (
-                                key,
-                                it.map(|record| String::from_utf8_lossy(&record).into_owned()),
-                            )
-                        })
-                        .collect(),
+                    writes: records_since(&current.document, &before),
                 });
                 self.sent = Some(current);
                 self.due = Some(now + within);

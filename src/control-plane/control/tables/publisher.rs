@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwapOption;
 use tokio::sync::watch;
 use weir_balance::backends::attempt::HealthReport;
 use weir_balance::table::Table;
@@ -124,7 +123,6 @@ pub(crate) struct Publisher {
     predecessor: Option<Epoch>,
     /// The last table that also serves a later epoch, and that epoch.
     extended: Option<(Epoch, Epoch)>,
-    table: Arc<ArcSwapOption<Table>>,
 }
 
 impl Publisher {
@@ -143,14 +141,7 @@ impl Publisher {
             progress: watch::Sender::new(progress),
             predecessor: None,
             extended: None,
-            table: Arc::default(),
         }
-    }
-
-    /// Returns the newest table, for readers that never wait.
-    #[cfg(test)]
-    pub(crate) fn table(&self) -> Arc<ArcSwapOption<Table>> {
-        Arc::clone(&self.table)
     }
 
     /// Returns a receiver that is notified of progress.
@@ -182,7 +173,6 @@ impl Publisher {
         sockets: Vec<Vec<ListenSocket>>,
     ) -> Result<(), PublishError> {
         self.side.publish(&table, sockets)?;
-        self.table.store(Some(table));
         self.show(|_| {});
         Ok(())
     }
@@ -337,10 +327,7 @@ mod tests {
         })
         .await;
         assert!(weak.upgrade().is_none());
-        assert_eq!(
-            publisher.table().load().as_ref().map(|t| t.epoch),
-            Some(Epoch(2))
-        );
+        assert_eq!(publisher.watch().borrow().published, Epoch(2));
         assert_eq!(
             publisher.publish(table(2), none(3)),
             Err(PublishError::NotNewer)
@@ -400,10 +387,7 @@ mod tests {
         until(&mut publisher, &waiter, caught_up).await;
         let stuck = || Err(PublishError::Stuck(vec![WorkerId(1)]));
         assert_eq!(publisher.publish(table(1000), none(2)), stuck());
-        assert_eq!(
-            publisher.table().load().as_ref().map(|t| t.epoch.0),
-            Some(last)
-        );
+        assert_eq!(publisher.watch().borrow().published.0, last);
         // Reading the message is not enough: the table must be returned as well.
         let Some(ToWorker::Adopt { table: first, .. }) = sleeper.next_message() else {
             panic!("a table was sent");

@@ -47,6 +47,7 @@ pub use predecessor::{Handoff, UpgradeStep, give};
 pub use protocol::{FollowedConfig, HandedKeys, HandedState};
 pub use successor::{TakeoverClaim, TakeoverError, claim, conclude};
 pub use unsaved::UnsavedChanges;
+pub(crate) use unsaved::records_since;
 pub use upgrade_socket::UpgradeSocket;
 use weir_base::address::Address;
 

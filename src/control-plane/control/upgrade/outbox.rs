@@ -1,6 +1,9 @@
 //! Sends messages to the other process after a takeover, in a thread, because that process may
 //! hang.
 
+#[cfg(test)]
+mod testing;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,22 +69,6 @@ impl UpgradeOutbox {
             messages: sender,
             channel: outbox,
         })
-    }
-
-    /// Returns an outbox that sends nothing, and the configurations that are put into it.
-    #[cfg(test)]
-    pub(crate) fn unsent() -> (UpgradeOutbox, impl Iterator<Item = FollowedConfig>) {
-        let (channel, _) = std::os::unix::net::UnixStream::pair().unwrap();
-        let (messages, received) = sync_channel(WAITING_MAX);
-        let outbox = UpgradeOutbox {
-            messages,
-            channel: Arc::new(UpgradeChannel::new(channel)),
-        };
-        let configs = std::iter::from_fn(move || match received.try_recv() {
-            Ok(UpgradeMessage::Config(config)) => Some(*config),
-            _ => None,
-        });
-        (outbox, configs)
     }
 
     /// Closes the channel, so that each process considers the other one gone.

@@ -109,7 +109,7 @@ pub struct HandedState {
     /// The id of the old process.
     pub pid: u32,
     /// The epoch that the old process serves.
-    #[serde(with = "number")]
+    #[serde(with = "EpochNumber")]
     pub epoch: Epoch,
     /// The hash of the configuration's content; 0 while some connections are still served by an
     /// older one.
@@ -178,19 +178,9 @@ impl HandedState {
 }
 
 /// Serializes an epoch as its number.
-mod number {
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    use weir_base::epoch::Epoch;
-
-    pub(super) fn serialize<S: Serializer>(epoch: &Epoch, to: S) -> Result<S::Ok, S::Error> {
-        to.serialize_u64(epoch.0)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Epoch, D::Error> {
-        u64::deserialize(from).map(Epoch)
-    }
-}
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Epoch")]
+struct EpochNumber(u64);
 
 #[cfg(test)]
 mod tests {

@@ -94,7 +94,7 @@ fn file_hash(file: &Document) -> u64 {
     file.clone().or_hash_seed(0.into()).content_hash()
 }
 
-fn records_since(document: &Document, before: &Document) -> HandedRecords {
+pub(crate) fn records_since(document: &Document, before: &Document) -> HandedRecords {
     let records = document.records_since(before).into_iter();
     records
         .map(|(key, record)| {

@@ -40,7 +40,8 @@ pub struct ObjectError {
 }
 
 impl ObjectError {
-    pub(super) fn new(
+    #[must_use]
+    pub fn new(
         object: &ObjectPath,
         field: impl Into<String>,
         problem: impl Into<String>,
@@ -48,9 +49,22 @@ impl ObjectError {
     ) -> ObjectError {
         ObjectError {
             object: Some(object.clone()),
+            ..ObjectError::in_field(field, problem, &fix.into())
+        }
+    }
+
+    /// Returns an error in a field that belongs to no object, such as one of a request.
+    #[must_use]
+    pub fn in_field(
+        field: impl Into<String>,
+        problem: impl Into<String>,
+        fix: &str,
+    ) -> ObjectError {
+        ObjectError {
+            object: None,
             field: field.into(),
             problem: problem.into(),
-            fix: fix.into(),
+            fix: fix.to_owned(),
             missing: None,
         }
     }

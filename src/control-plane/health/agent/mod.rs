@@ -114,7 +114,7 @@ pub enum AgentPoll {
 }
 
 /// The polling of one agent.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Agent {
     seed: u64,
     polls: u64,
@@ -134,11 +134,8 @@ impl Agent {
         let seed = scattered(identity, 1);
         Agent {
             seed,
-            polls: 0,
             due: now + interval.mul_f64(share(seed, 0)),
-            state: AgentState::default(),
-            replied: None,
-            trouble: None,
+            ..Agent::default()
         }
     }
 

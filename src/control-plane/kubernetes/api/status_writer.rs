@@ -17,6 +17,7 @@ use crate::status::{WantedStatuses, patch};
 /// Maximum number of writes in flight.
 const WRITES_MAX: usize = 4;
 
+#[derive(Default)]
 pub(crate) struct StatusWriter {
     controller: Arc<str>,
     /// True while this node holds the lease.
@@ -37,13 +38,7 @@ impl StatusWriter {
     pub(crate) fn new(controller: &Arc<str>) -> StatusWriter {
         StatusWriter {
             controller: Arc::clone(controller),
-            leads: false,
-            wanted: WantedStatuses::new(),
-            due: BTreeSet::new(),
-            turn: None,
-            failed: BTreeSet::new(),
-            is_paused: false,
-            writes: JoinSet::new(),
+            ..StatusWriter::default()
         }
     }
 

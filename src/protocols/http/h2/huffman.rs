@@ -4,6 +4,9 @@
 //! So their lengths define the code, and all tables here are computed from the lengths at build
 //! time. Nearly all characters of a head have codes of at most 8 bits, which one lookup finds.
 
+#[cfg(test)]
+pub(crate) mod testing;
+
 /// The length of each byte's code in bits. The last entry is the end-of-string symbol, which must
 /// not occur.
 const LENGTHS: [u8; 257] = [
@@ -129,32 +132,9 @@ fn long_code(bits: u64) -> Option<(u8, u8)> {
     Some((u8::try_from(symbol).ok()?, length as u8))
 }
 
-/// Encodes `text`, for tests: weir sends strings as they are.
-#[cfg(test)]
-pub(crate) fn encode(text: &[u8], out: &mut Vec<u8>) {
-    let mut bits = 0_u64;
-    let mut count = 0;
-    for byte in text {
-        let length = usize::from(LENGTHS[usize::from(*byte)]);
-        let symbols = TABLES.symbols[TABLES.position[length]..].iter();
-        let offset = symbols
-            .take_while(|symbol| **symbol != u16::from(*byte))
-            .count();
-        let code = (TABLES.first[length] >> (32 - length)) + offset as u64;
-        bits = bits << length | code;
-        count += length;
-        while count >= 8 {
-            count -= 8;
-            out.push((bits >> count) as u8);
-        }
-    }
-    if count > 0 {
-        out.push((bits << (8 - count)) as u8 | 0xff >> count);
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use super::testing::encode;
     use super::*;
 
     fn decoded(text: &[u8]) -> Result<Vec<u8>, Invalid> {

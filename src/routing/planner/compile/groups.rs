@@ -466,7 +466,7 @@ fn renames_on_trial<'c>(outdated: &OutdatedGroups, config: &'c Config) -> Vec<[&
         .collect()
 }
 
-fn backend_addresses(group: &GroupConfig) -> Vec<&BackendAddress> {
+pub(crate) fn backend_addresses(group: &GroupConfig) -> Vec<&BackendAddress> {
     let backends = group.backends.iter();
     backends.map(|backend| &backend.address).collect()
 }

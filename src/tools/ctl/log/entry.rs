@@ -373,7 +373,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use weir_cli::{Cli, CtlCommand, Task};
+    use weir_cli::{Cli, Command, CtlCommand};
 
     const LINE: &str = "{\"time\":\"2026-12-31T23:00:07.123Z\",\"listener\":\"web\",\
         \"client\":\"192.0.2.7:4711\",\"method\":\"GET\",\"target\":\"/a/b?c\",\"host\":\"h\",\
@@ -383,7 +383,7 @@ mod tests {
     fn filter(line: &str) -> EntryFilter {
         let words = "weir ctl log ".split(' ').filter(|word| !word.is_empty());
         let words = words.chain(line.split(' ').filter(|word| !word.is_empty()));
-        let Task::Ctl(ctl) = Cli::try_parse_from(words).unwrap().task() else {
+        let Command::Ctl(ctl) = Cli::try_parse_from(words).unwrap().command else {
             panic!("{line}");
         };
         let CtlCommand::Log(args) = &ctl.command else {

@@ -13,7 +13,6 @@ use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::http::Method;
 use serde::Deserialize as _;
 use tokio::time::sleep;
 use weir_cli::{LogArgs, NodeOptions};
@@ -59,16 +58,10 @@ fn query_log_file(
     site: Option<&str>,
     printer: &mut Printer,
 ) -> io::Result<PathBuf> {
-    let request = ApiRequest {
-        method: Method::GET,
-        target: match site {
-            Some(name) => format!("/v1/status?site={}", encoded(name)),
-            None => "/v1/status?sites".to_owned(),
-        },
-        body: None,
-        if_epoch: None,
-        creates: false,
-    };
+    let request = ApiRequest::get(match site {
+        Some(name) => format!("/v1/status?site={}", encoded(name)),
+        None => "/v1/status?sites".to_owned(),
+    });
     let reply = ask(node, &request)?;
     if !reply.done {
         return Err(io::Error::other(

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use axum::http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
@@ -46,7 +46,7 @@ pub(super) fn run(node: &NodeOptions, args: &MoveArgs, hold: &ApiRequest) -> io:
     let to = &args.group;
     // A mistyped group must not pause the key.
     for group in args.from.iter().chain([to]) {
-        let lookup = request(Method::GET, path(&["groups", group]), None);
+        let lookup = ApiRequest::get(path(&["groups", group]));
         let reply = ask(node, &lookup)?;
         if !reply.done {
             return Ok(rejected(node, &lookup, &reply));
@@ -138,7 +138,7 @@ fn program(command: &str, args: &MoveArgs, from: &str) -> Command {
 async fn hold_end(node: &NodeOptions, args: &MoveArgs, id: u64, expiry: Sleep) -> ProgramError {
     let entry = &args.hold.entry;
     let target = format!("{}?id={id}", path(&["shards", &entry.rule, "holds"]));
-    let lookup = request(Method::GET, target, None);
+    let lookup = ApiRequest::get(target);
     let released = async {
         loop {
             sleep(WATCH_EVERY).await;
@@ -177,7 +177,7 @@ fn release(
     to: Option<&str>,
 ) -> io::Result<(ApiRequest, ApiReply)> {
     let entry = &args.hold.entry;
-    let release = request(
+    let release = ApiRequest::new(
         Method::DELETE,
         hold_path(entry),
         Some(json!({"id": id, "to": to})),
@@ -187,7 +187,7 @@ fn release(
         match ask(node, &release) {
             // An earlier attempt may have ended the hold.
             Ok(reply) if reply.status == 409 && attempt > 0 && to.is_some() => {
-                if let Ok(found) = ask(node, &request(Method::GET, map_path(entry), None)) {
+                if let Ok(found) = ask(node, &ApiRequest::get(map_path(entry))) {
                     let has_moved = found.body["value"]["group"].as_str() == to;
                     return Ok((release, if has_moved { found } else { reply }));
                 }
@@ -201,16 +201,6 @@ fn release(
         "the release was not confirmed, because the node or its store is unavailable. Keep both \
          copies of the data until the hold has ended; then `weir explain` shows the one in use",
     ))
-}
-
-fn request(method: Method, target: String, body: Option<Value>) -> ApiRequest {
-    ApiRequest {
-        method,
-        target,
-        body,
-        if_epoch: None,
-        creates: false,
-    }
 }
 
 fn progress(text: &str) {

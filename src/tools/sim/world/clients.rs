@@ -245,7 +245,6 @@ impl World<'_> {
             ..Request::default()
         };
         self.number += 1;
-        self.outcome.simulated += 1;
         if let Some(patience) = self.request_kind(id).patience {
             let event = Event::LosesPatience(id, number);
             self.events.add(self.now + patience, event);

@@ -126,28 +126,26 @@ pub(crate) async fn close(
     State(sources): State<Arc<ApiContext>>,
     Extension(user): Extension<ApiUser>,
     JsonObject(mut body): JsonObject,
-) -> Response {
+) -> Result<Response, Response> {
     let within_ms = match body.remove("within_ms") {
         None | Some(Value::Null) => Some(0),
         Some(written) => written.as_u64(),
     };
     let Some(within_ms) = within_ms.filter(|ms| Duration::from_millis(*ms) <= DRAIN_MAX) else {
-        return bad_request("within_ms: write a number of milliseconds, at most 24h");
+        return Err(bad_request(
+            "within_ms: write a number of milliseconds, at most 24h",
+        ));
     };
-    let params: RequestParams = match read(body) {
-        Ok(params) => params,
-        Err(response) => return *response,
-    };
+    let params: RequestParams = read(body).map_err(|response| *response)?;
     if params.limit.is_some() {
-        return bad_request("limit applies only to the list of requests");
+        return Err(bad_request("limit applies only to the list of requests"));
     }
     if params == RequestParams::default() {
-        return bad_request("select the connections to close: by id, client, listener or backend");
+        return Err(bad_request(
+            "select the connections to close: by id, client, listener or backend",
+        ));
     }
-    let filter = match params.into_filter() {
-        Ok(filter) => filter,
-        Err(error) => return bad_request(&error),
-    };
+    let filter = params.into_filter().map_err(|error| bad_request(&error))?;
     let replies = WorkerReplies::to(&sources, |reply| {
         Inquiry::Close(Arc::clone(&filter), Duration::from_millis(within_ms), reply)
     })
@@ -160,11 +158,11 @@ pub(crate) async fn close(
         user = &*user.name,
         "connections closed by an operator"
     );
-    json(&ClosedConnections {
+    Ok(json(&ClosedConnections {
         closed,
         within_ms,
         silent_workers,
-    })
+    }))
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -93,14 +93,11 @@ pub(crate) async fn abort(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,
     params: ChangeParams,
-) -> Response {
+) -> Result<Response, Response> {
     let table = sources.table();
     let op = Operation::AbortHandover { path: path.clone() };
     let conditions = params.conditions(std::slice::from_ref(&path));
-    let made = match params.change(&sources, vec![op], conditions).await {
-        Ok(made) => made,
-        Err(rejection) => return rejection,
-    };
+    let made = params.change(&sources, vec![op], conditions).await?;
     let name = path.name().cloned().unwrap_or_default();
     let aborted = spawn_blocking(move || progress(&table, &name, unix_time())).await;
     let mut moves = aborted.ok().flatten().unwrap_or_default().moves;
@@ -112,7 +109,7 @@ pub(crate) async fn abort(
         value: made.done.after.document.whole(&path),
         moves,
     };
-    made.respond(StatusCode::OK, &body)
+    Ok(made.respond(StatusCode::OK, &body))
 }
 
 /// Returns the progress of a rule's handover on this node.

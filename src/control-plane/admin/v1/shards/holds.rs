@@ -176,8 +176,7 @@ pub(in crate::v1) async fn change(
         "{author} holds keys of {}",
         holds[0].path
     );
-    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
-    let confirmed = confirm(sources, params, &ids).await;
+    let confirmed = confirm(sources, params, &holds).await;
     let table = sources.table();
     let current: Vec<_> = holds.iter().filter_map(|hold| hold.shown(&table)).collect();
     let why = match confirmed {
@@ -212,10 +211,9 @@ pub(super) async fn require_all_nodes(
     }
     let op = hold(path.clone(), "?".to_owned(), Section::new()).map_err(invalid_body)?;
     let holds = Vec::from_iter(NewHold::from_operation(&op));
-    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
     let held = sources.node.handle.change(vec![op], conditions).await;
     held.map_err(|why| params.rejected(&why, &[]))?;
-    let confirmed = confirm(sources, params, &ids).await;
+    let confirmed = confirm(sources, params, &holds).await;
     let withdrawn = withdraw(sources, holds).await;
     confirmed.map_err(|reasons| {
         let detail = format!(
@@ -234,8 +232,7 @@ pub(super) async fn finish_conversion(
     hold: &Operation,
 ) -> Result<(), Response> {
     let holds = Vec::from_iter(NewHold::from_operation(hold));
-    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
-    let why = match confirm(sources, params, &ids).await {
+    let why = match confirm(sources, params, &holds).await {
         Ok(()) => match withdraw(sources, holds).await {
             Err(error @ ChangeError::Store(_)) => error.to_string(),
             // Another node may have ended it.
@@ -253,10 +250,11 @@ pub(super) async fn finish_conversion(
 async fn confirm(
     sources: &ApiContext,
     params: &ChangeParams,
-    ids: &[u64],
+    holds: &[NewHold],
 ) -> Result<(), Vec<String>> {
+    let ids: Vec<u64> = holds.iter().map(|hold| hold.id).collect();
     let within = params.timeout.unwrap_or(CONFIRM_WITHIN);
-    HoldWatcher::new(&sources.node).confirm(ids, within).await
+    HoldWatcher::new(&sources.node).confirm(&ids, within).await
 }
 
 /// Returns an error response if there may be nodes that a hold cannot wait for.

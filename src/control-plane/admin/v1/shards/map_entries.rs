@@ -5,10 +5,9 @@ use std::sync::Arc;
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use serde::Serialize;
 use serde_json::json;
 use weir_control::changes::request::ChangeError;
-use weir_document::{Document, HANDOVER_KEY, ObjectPath, Operation, Section};
+use weir_document::{HANDOVER_KEY, ObjectPath, Operation, Section};
 
 use crate::ApiContext;
 use crate::access::ApiUser;
@@ -18,26 +17,6 @@ use crate::v1::objects::{PathBody, tagged};
 
 /// The rule and the key that a path names.
 type EntryPath = Path<(String, String)>;
-
-#[derive(Serialize)]
-struct ShownEntry {
-    path: String,
-    value: Section,
-}
-
-/// Returns an entry as the API shows it.
-fn shown(document: &Document, path: &ObjectPath, key: &str) -> Result<ShownEntry, ChangeError> {
-    if !document.contains(path) {
-        return Err(ChangeError::Absent(path.clone()));
-    }
-    match document.map_entry(path, key) {
-        Some(value) => Ok(ShownEntry {
-            path: format!("{path}/map/{key}"),
-            value,
-        }),
-        None => Err(ChangeError::NoMapEntry(path.clone(), key.to_owned())),
-    }
-}
 
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
@@ -50,10 +29,14 @@ pub(crate) async fn show(
         let detail = format!("the keys of {path} may be credentials, so this needs the role admin");
         return problem(StatusCode::FORBIDDEN, &detail);
     }
-    match shown(&snapshot.document, &path, &key) {
-        Ok(entry) => tagged(StatusCode::OK, snapshot.epoch, &entry),
-        Err(error) => rejected(&error, &[]),
+    if !snapshot.document.contains(&path) {
+        return rejected(&ChangeError::Absent(path), &[]);
     }
+    let Some(value) = snapshot.document.map_entry(&path, &key) else {
+        return rejected(&ChangeError::NoMapEntry(path, key), &[]);
+    };
+    let entry = json!({"path": format!("{path}/map/{key}"), "value": value});
+    tagged(StatusCode::OK, snapshot.epoch, &entry)
 }
 
 /// Leads a key to the group or shard rule in the body, which may also start a handover.
@@ -62,7 +45,7 @@ pub(crate) async fn write(
     Path((rule, key)): EntryPath,
     params: ChangeParams,
     JsonObject(mut destination): JsonObject,
-) -> Response {
+) -> Result<Response, Response> {
     let path = ObjectPath::Shard(rule.into());
     let handover = destination.remove(HANDOVER_KEY);
     let mut ops = vec![Operation::SetMapEntry {
@@ -75,22 +58,18 @@ pub(crate) async fn write(
         value: Section::from_iter([(HANDOVER_KEY.to_owned(), window)]),
     }));
     let conditions = params.conditions(std::slice::from_ref(&path));
-    match params.change(&sources, ops, conditions).await {
-        Ok(made) => {
-            // A later change of the same epoch may have removed the entry.
-            let value = made.done.after.document.map_entry(&path, &key);
-            let entry = json!({"path": format!("{path}/map/{key}"), "value": value});
-            made.respond(StatusCode::OK, &entry)
-        }
-        Err(rejection) => rejection,
-    }
+    let made = params.change(&sources, ops, conditions).await?;
+    // A later change of the same epoch may have removed the entry.
+    let value = made.done.after.document.map_entry(&path, &key);
+    let entry = json!({"path": format!("{path}/map/{key}"), "value": value});
+    Ok(made.respond(StatusCode::OK, &entry))
 }
 
 pub(crate) async fn remove(
     State(sources): State<Arc<ApiContext>>,
     Path((rule, key)): EntryPath,
     params: ChangeParams,
-) -> Response {
+) -> Result<Response, Response> {
     let path = ObjectPath::Shard(rule.into());
     let shown = format!("{path}/map/{key}");
     let conditions = params.conditions(std::slice::from_ref(&path));
@@ -99,8 +78,6 @@ pub(crate) async fn remove(
         key,
         destination: None,
     };
-    match params.change(&sources, vec![op], conditions).await {
-        Ok(made) => made.respond(StatusCode::OK, &PathBody { path: shown }),
-        Err(rejection) => rejection,
-    }
+    let made = params.change(&sources, vec![op], conditions).await?;
+    Ok(made.respond(StatusCode::OK, &PathBody { path: shown }))
 }

@@ -90,11 +90,9 @@ pub(crate) async fn top(
 pub(crate) async fn proposal(
     State(sources): State<Arc<ApiContext>>,
     ObjectPathParam(path): ObjectPathParam,
-) -> Response {
-    match planned(&sources, path).await {
-        Ok((_, proposal)) => json(&proposal),
-        Err(rejection) => rejection,
-    }
+) -> Result<Response, Response> {
+    let (_, proposal) = planned(&sources, path).await?;
+    Ok(json(&proposal))
 }
 
 /// Applies the moves that the current load requires.
@@ -103,29 +101,24 @@ pub(crate) async fn apply(
     ObjectPathParam(path): ObjectPathParam,
     params: ChangeParams,
     JsonObject(body): JsonObject,
-) -> Response {
-    let order: RebalanceOrder = match serde_json::from_value(body.into()) {
-        Ok(order) => order,
-        Err(error) => return bad_request(&format!("body: {error}")),
-    };
+) -> Result<Response, Response> {
+    let order: RebalanceOrder = serde_json::from_value(body.into())
+        .map_err(|error| bad_request(&format!("body: {error}")))?;
     let mut conditions = params.conditions(std::slice::from_ref(&path));
-    let (moves, proposal) = match planned(&sources, path).await {
-        Ok(planned) => planned,
-        Err(rejection) => return rejection,
-    };
+    let (moves, proposal) = planned(&sources, path).await?;
     if !proposal.scope.missing.is_empty() {
         let missing = proposal.scope.missing.join(", ");
         let detail =
             format!("no keys were moved, because these nodes have not reported: {missing}");
-        return problem(StatusCode::SERVICE_UNAVAILABLE, &detail);
+        return Err(problem(StatusCode::SERVICE_UNAVAILABLE, &detail));
     }
     if proposal.scope.nodes > 1 && sources.node.store.following.is_none() {
         let detail = "no keys were moved, because the nodes share no store and each would plan \
                       other moves; run `weir ctl shard map set` on each node";
-        return problem(StatusCode::CONFLICT, detail);
+        return Err(problem(StatusCode::CONFLICT, detail));
     }
     if moves.is_empty() {
-        return json(&proposal);
+        return Ok(json(&proposal));
     }
     // The moves must not replace what another node has stored since they were planned.
     let planned_at = vec![Epoch::from_revision(proposal.epoch)];
@@ -136,21 +129,17 @@ pub(crate) async fn apply(
         order.handover.as_deref(),
         unix_time(),
     );
-    match params.change(&sources, ops, conditions).await {
-        Ok(made) => {
-            let epoch = made.done.after.epoch;
-            for moved in &moves {
-                tracing::info!(%epoch, "shard rule {}: moved {moved}", proposal.shard);
-            }
-            let applied = RebalanceProposal {
-                epoch: epoch.revision(),
-                applied: true,
-                ..proposal
-            };
-            made.respond(StatusCode::OK, &applied)
-        }
-        Err(rejection) => rejection,
+    let made = params.change(&sources, ops, conditions).await?;
+    let epoch = made.done.after.epoch;
+    for moved in &moves {
+        tracing::info!(%epoch, "shard rule {}: moved {moved}", proposal.shard);
     }
+    let applied = RebalanceProposal {
+        epoch: epoch.revision(),
+        applied: true,
+        ..proposal
+    };
+    Ok(made.respond(StatusCode::OK, &applied))
 }
 
 async fn planned(

@@ -90,7 +90,7 @@ pub(crate) async fn read_all(paths: Vec<PathBuf>) -> Vec<BackendsFile> {
 impl WatchedFiles {
     /// Creates a handle that watches no files yet. Panics outside a tokio runtime.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (wanted, changes) = watch::channel(BTreeMap::new());
         let (sender, readings) = mpsc::channel(1);
         spawn(async move {
@@ -120,12 +120,6 @@ impl WatchedFiles {
             Some(reading) => reading,
             None => pending().await,
         }
-    }
-}
-
-impl Default for WatchedFiles {
-    fn default() -> Self {
-        WatchedFiles::new()
     }
 }
 

@@ -45,11 +45,15 @@ const TENANT_LOOKUPS_MAX: usize = 1024;
 const TENANT_ROUND_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A DNS query.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, strum::Display,
+)]
 pub(crate) enum Question {
     /// The addresses of a host, for a port.
+    #[strum(to_string = "{0}:{1}")]
     Host(String, u16),
     /// The SRV records of a name, and the addresses of their targets.
+    #[strum(to_string = "SRV {0}")]
     Service(String),
 }
 
@@ -89,15 +93,6 @@ impl LookupLimits {
             } else {
                 ROUND_TIMEOUT.max(lookup_timeout(&config.dns))
             },
-        }
-    }
-}
-
-impl std::fmt::Display for Question {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Question::Host(host, port) => write!(f, "{host}:{port}"),
-            Question::Service(name) => write!(f, "SRV {name}"),
         }
     }
 }

@@ -294,7 +294,8 @@ impl TrafficTuning {
             "site": [section(site)],
             "shard": shards.collect::<Value>(),
             "group": [group],
-        }))?;
+        }))
+        .map_err(|error| error.to_string())?;
         let errors = validate(&file.process, &file.document).err();
         match errors.iter().flatten().next() {
             Some(error) => Err(format!("{}: {}", error.field, error.problem)),

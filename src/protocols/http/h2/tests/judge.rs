@@ -278,7 +278,7 @@ fn any_instruction() -> impl Strategy<Value = Vec<u8>> {
         "[a-z]{1,9}".prop_map(|text| [&[text.len() as u8], text.as_bytes()].concat()),
         "[a-z0-9/=]{1,30}".prop_map(|text| {
             let mut code = Vec::new();
-            huffman::encode(text.as_bytes(), &mut code);
+            huffman::testing::encode(text.as_bytes(), &mut code);
             [&[0x80 | code.len() as u8][..], &code].concat()
         }),
     ];

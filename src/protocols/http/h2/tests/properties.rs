@@ -67,7 +67,7 @@ proptest! {
         text in proptest::collection::vec(any::<u8>(), 0..100)
     ) {
         let (mut code, mut again) = (Vec::new(), Vec::new());
-        huffman::encode(&text, &mut code);
+        huffman::testing::encode(&text, &mut code);
         prop_assert_eq!(huffman::decode(&code, &mut again), Ok(()));
         prop_assert_eq!(again, text);
     }

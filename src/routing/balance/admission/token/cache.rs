@@ -19,6 +19,7 @@ const ENTRY_BYTES: usize = 400;
 
 /// A cache that drops its oldest entry first. Tokens are short-lived, so that one has usually
 /// expired.
+#[derive(Default)]
 pub struct TokenCache {
     seed: u64,
     entries: HashMap<u64, CachedToken>,
@@ -37,9 +38,7 @@ impl TokenCache {
     pub fn new(seed: u64) -> TokenCache {
         TokenCache {
             seed,
-            entries: HashMap::new(),
-            order: VecDeque::new(),
-            bytes: 0,
+            ..TokenCache::default()
         }
     }
 

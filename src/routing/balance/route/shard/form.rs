@@ -27,6 +27,7 @@ use super::key::{Extracted, Found, KeyRoom, form_bytes, has_broken_escape, split
 const FIELD_BYTES_MAX: usize = 3 * (FIELD_NAME_BYTES_MAX + SHARD_KEY_BYTES_MAX) + 1;
 
 /// The state of a search.
+#[derive(Default)]
 pub struct FormScanner {
     /// The current field as far as it has been read, cut after one byte more than
     /// `FIELD_BYTES_MAX`.
@@ -45,12 +46,8 @@ impl FormScanner {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         FormScanner {
-            field: Vec::new(),
-            after_semicolon: false,
-            value: KeyRoom::default(),
-            has_value: false,
-            result: None,
             bytes_max,
+            ..FormScanner::default()
         }
     }
 
