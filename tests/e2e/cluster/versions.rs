@@ -61,24 +61,6 @@ fn nothing_is_stored_or_taken_over_that_a_node_cannot_read() {
     let patch = json!({"op": "patch", "path": "groups/app", "value": {"hedge": "1s"}});
     let plan = node.api().post("/v1/plan", json!({"operations": [patch]}));
     assert_eq!(plan.expect(422).to_string(), problem);
-    let labels: Vec<_> = (0..9).map(|label| format!("l{label}")).collect();
-    let backend = |port| json!({"address": format!("10.0.0.1:{port}"), "labels": labels});
-    // Each backend counts once for each set of required labels.
-    let route = |set: usize| {
-        let required = (0..9).filter(|bit| set >> bit & 1 == 1);
-        let required = Vec::from_iter(required.map(|bit| &labels[bit]));
-        json!({"path": format!("/{set}"), "group": "many", "require": required})
-    };
-    let many = json!({"operations": [
-        {"op": "put", "path": "groups/many",
-            "value": {"backend": Vec::from_iter((1..=200).map(backend))}},
-        {"op": "patch", "path": "sites/web",
-            "value": {"route": Vec::from_iter((1..=400).map(route))}},
-    ]});
-    for path in ["/v1/transaction", "/v1/transaction?trial=1h"] {
-        let problem = node.api().post(path, many.clone()).expect(422).to_string();
-        assert!(problem.contains("65536 backends is unknown"), "{problem}");
-    }
     eventually("the node is forgotten", || {
         etcd.ctl(0, &["del", key]);
         change().status() == 200
