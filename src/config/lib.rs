@@ -39,7 +39,7 @@ pub use reader::secrets::keys::SensitiveKey;
 pub use reader::secrets::names::{credential, has_secret_parameter, may_name_secret};
 pub use reader::secrets::sensitive::Sensitive;
 pub use reader::secrets::{SecretSet, SensitiveString, sensitive_strings};
-pub use reader::source::{Opened, Source};
+pub use reader::source::{Opened, Source, parsed_file_bytes};
 pub use reader::switch::Switch;
 pub use reader::units::{duration_text, size_text};
 pub use reader::value::{self, Object};

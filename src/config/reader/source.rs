@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, Error};
+use toml_parser::lexer::TokenKind;
 use toml_parser::parser::{Event, EventKind, RecursionGuard, parse_document};
 use weir_base::text::without_byte_order_marks;
 
@@ -90,6 +91,25 @@ impl File {
         };
         (line, column + 1)
     }
+}
+
+/// Estimates the memory for parsing a file and splitting it into objects.
+#[must_use]
+pub fn parsed_file_bytes(text: &str) -> u64 {
+    const TABLE_BYTES: usize = 1536;
+    const VALUE_BYTES: usize = 128;
+    const TOKEN_BYTES: usize = 48;
+
+    let tokens = toml_parser::Source::new(text).lex();
+    let sizes = tokens.map(|token| match token.kind() {
+        TokenKind::Dot | TokenKind::LeftCurlyBracket => TABLE_BYTES,
+        // A section in a list has two of them.
+        TokenKind::LeftSquareBracket => TABLE_BYTES / 2,
+        TokenKind::Comma | TokenKind::Equals => VALUE_BYTES,
+        TokenKind::Comment => TOKEN_BYTES,
+        _ => TOKEN_BYTES + 3 * token.span().len(),
+    });
+    sizes.sum::<usize>() as u64
 }
 
 impl Source {

@@ -6,8 +6,12 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use weir_config::{Admin, Config, ConfigErrors};
+use weir_document::footprint::{MemoryAllowance, MemoryShortfall};
 use weir_document::{ChangeAuthor, CheckedDocument, Split};
 use weir_host::config_file;
+use weir_planner::dry_run::rebuilt_bytes;
+
+use crate::changes::request::Snapshot;
 
 /// The warnings of a reload, or the reason why the configuration stays as it is.
 pub(crate) type ReloadResult = Result<Vec<String>, String>;
@@ -22,14 +26,27 @@ pub struct Reloaded {
 }
 
 /// The reason why a reload leaves the configuration as it is.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ReloadError {
     /// The file has errors.
     #[error("{0}")]
     Invalid(ConfigErrors),
+    /// The file takes more memory than the request allows.
+    #[error(
+        "the file {0}; raise the memory limit first, or make smaller changes; SIGHUP reloads the \
+         file in any case, and may cost clients their requests"
+    )]
+    Memory(#[from] MemoryShortfall),
     /// The file is valid, but this node cannot apply it.
     #[error("not reloaded: {0}")]
     Rejected(String),
+}
+
+/// A request for which the file has not been read yet.
+#[derive(Debug)]
+struct WaitingReload {
+    spare_bytes: Option<u64>,
+    reply: oneshot::Sender<Result<ReloadInProgress, ReloadError>>,
 }
 
 /// A valid file that is being applied.
@@ -52,8 +69,7 @@ pub struct ReloadRequests {
     requested: Notify,
     /// The user who has requested the reload in progress.
     requester: Mutex<Option<Arc<str>>>,
-    /// The requests for which the file has not been read yet.
-    waiting: Mutex<Vec<oneshot::Sender<Result<ReloadInProgress, ConfigErrors>>>>,
+    waiting: Mutex<Vec<WaitingReload>>,
     /// The result of the last reload.
     done: watch::Sender<ReloadResult>,
     credential_holder: OnceLock<Arc<dyn CredentialHolder>>,
@@ -73,54 +89,51 @@ impl Default for ReloadRequests {
 
 impl ReloadRequests {
     /// Requests a reload of the file, and waits for the result. A reload that has read the file
-    /// before this call does not count.
+    /// before this call does not count. It may take `spare_bytes` of memory, or any amount.
     ///
     /// # Errors
     /// The reason why the configuration stays as it is.
-    pub async fn request(&self, user: Arc<str>) -> Result<Reloaded, ReloadError> {
+    pub async fn request(
+        &self,
+        user: Arc<str>,
+        spare_bytes: Option<u64>,
+    ) -> Result<Reloaded, ReloadError> {
         *self.requester.lock() = Some(user);
-        let (sender, read) = oneshot::channel();
-        self.waiting.lock().push(sender);
+        let (reply, read) = oneshot::channel();
+        self.waiting
+            .lock()
+            .push(WaitingReload { spare_bytes, reply });
         self.requested.notify_one();
         let ReloadInProgress { config, mut done } = read
             .await
-            .map_err(|_| ReloadError::Rejected("the file was not read".to_owned()))?
-            .map_err(ReloadError::Invalid)?;
+            .map_err(|_| ReloadError::Rejected("the file was not read".to_owned()))??;
         // This cannot fail: the sender is a part of `self`.
         let _ = done.changed().await;
         let warnings = done.borrow().clone().map_err(ReloadError::Rejected)?;
         Ok(Reloaded { config, warnings })
     }
 
-    /// Reads and validates the file for all requests that wait. Logs every error with its position.
-    pub(crate) fn read(&self, path: &Path, known: CheckedDocument<'_>) -> Option<(Split, Config)> {
+    /// Reads and validates the file for all requests that wait. It is going to replace the
+    /// configuration `replaced`, unless a store has that.
+    pub(crate) fn read(
+        &self,
+        path: &Path,
+        known: CheckedDocument<'_>,
+        replaced: Option<&Snapshot>,
+    ) -> Result<(Split, Config), ReloadError> {
         let waiting = std::mem::take(&mut *self.waiting.lock());
-        match config_file::read_after(path, Some(known)) {
-            Ok((split, config)) => {
-                for warning in &*config.warnings {
-                    tracing::warn!(%warning, "configuration");
-                }
-                for request in waiting {
-                    let _ = request.send(Ok(ReloadInProgress {
-                        config: config.clone(),
-                        done: self.done.subscribe(),
-                    }));
-                }
-                Some((split, config))
-            }
-            Err(errors) => {
-                for problem in &errors.errors {
-                    tracing::error!(%problem, "configuration");
-                }
-                if errors.more > 0 {
-                    tracing::error!(count = errors.more, "further errors in the configuration");
-                }
-                for request in waiting {
-                    let _ = request.send(Err(errors.clone()));
-                }
-                None
-            }
+        let limits = waiting.iter().filter_map(|request| request.spare_bytes);
+        let read = read_within(path, known, replaced, &MemoryAllowance::new(limits.min()));
+        for request in waiting {
+            let _ = request.reply.send(match &read {
+                Ok((_, config)) => Ok(ReloadInProgress {
+                    config: config.clone(),
+                    done: self.done.subscribe(),
+                }),
+                Err(error) => Err(error.clone()),
+            });
         }
+        read
     }
 
     /// Returns the author of the reload in progress.
@@ -157,6 +170,38 @@ impl ReloadRequests {
         *self.requester.lock() = None;
         self.done.send_modify(|done| *done = result);
     }
+}
+
+/// Reads the file, and charges the memory for applying it too. Logs every error with its position.
+fn read_within(
+    path: &Path,
+    known: CheckedDocument<'_>,
+    replaced: Option<&Snapshot>,
+    allowance: &MemoryAllowance,
+) -> Result<(Split, Config), ReloadError> {
+    let read = config_file::read_after(path, Some(known), allowance);
+    allowance.check()?;
+    let (split, config) = read.map_err(|errors| {
+        for problem in &errors.errors {
+            tracing::error!(%problem, "configuration");
+        }
+        if errors.more > 0 {
+            tracing::error!(count = errors.more, "further errors in the configuration");
+        }
+        ReloadError::Invalid(errors)
+    })?;
+    for warning in &*config.warnings {
+        tracing::warn!(%warning, "configuration");
+    }
+    if let Some(served) = replaced
+        && let Some(before) = &served.config
+    {
+        let table_bytes = allowance
+            .charge_change(&served.document, before, &split.document)
+            .map_err(|over| over.reason)?;
+        allowance.charge(|| table_bytes + rebuilt_bytes(before, &config, &served.facts))?;
+    }
+    Ok((split, config))
 }
 
 /// Returns the sections that need a restart, because they differ from those the process started
@@ -199,11 +244,11 @@ mod tests {
                 requests.requested().await;
                 requests.report(Err("an earlier reload".to_owned()));
                 yield_now().await;
-                if requests.read(&path, known).is_some() {
+                if requests.read(&path, known, None).is_ok() {
                     requests.report(Ok(vec!["undone".to_owned()]));
                 }
             };
-            tokio::join!(requests.request("ann".into()), node).0
+            tokio::join!(requests.request("ann".into(), None), node).0
         };
         let reloaded = reload(site("a") + &site("b")).await.unwrap();
         assert_eq!(reloaded.warnings, ["undone"]);

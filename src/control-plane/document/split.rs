@@ -52,7 +52,7 @@ pub fn split(text: &str) -> Result<Split, String> {
     split_source(&Source::new("", text))
 }
 
-/// Splits a configuration that `weir_config::load_source` accepts.
+/// Splits a configuration. The result is valid if `weir_config::load_source` accepts it.
 ///
 /// # Errors
 /// If the file is not TOML, and as for [`split_json`].

@@ -6,7 +6,10 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use weir_config::{Config, ConfigErrors, Opened, Problem, ProblemKind, SecretSet, Source};
+use weir_config::{
+    Config, ConfigErrors, Opened, Problem, ProblemKind, SecretSet, Source, parsed_file_bytes,
+};
+use weir_document::footprint::{MemoryAllowance, MemoryShortfall};
 use weir_document::{
     CheckedDocument, Document, FileVersion, Split, split_exactly, split_source, validate_change,
 };
@@ -19,51 +22,79 @@ pub const CONFIG_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum size of a file whose text is inserted for `file:PATH`.
 const TEXT_FILE_BYTES_MAX: usize = 1024 * 1024;
 
+/// The number of copies of an inserted text while a file is parsed.
+const INSERTED_COPIES: u64 = 3;
+
 /// Reads and validates a configuration, and replaces environment variables in it by their values.
 ///
 /// # Errors
 /// Returns every error in the configuration files, or the reason why a file cannot be read.
 pub fn read(path: &Path) -> Result<(Split, Config), ConfigErrors> {
-    read_after(path, None)
+    read_after(path, None, &MemoryAllowance::default())
 }
 
 /// Same as [`read`], but validates only the objects that differ from those of `known`.
 ///
 /// # Errors
-/// As for [`read`].
+/// As for [`read`]. It also stops before a step that would exceed the `allowance`.
 pub fn read_after(
     path: &Path,
     known: Option<CheckedDocument<'_>>,
+    allowance: &MemoryAllowance,
 ) -> Result<(Split, Config), ConfigErrors> {
-    let opened = OpenedFiles::default();
+    let failed = |what: &str| unreadable(&path.display().to_string(), what);
+    let unaffordable = |shortfall: MemoryShortfall| failed(&shortfall.to_string());
+    let opened = OpenedFiles::new(allowance);
     let source = opened.source(path)?;
-    let (mut split, config) = match known.and_then(|known| read_changes(&source, known)) {
+    allowance.check().map_err(unaffordable)?;
+    let (mut split, config) = match known.and_then(|known| read_changes(&source, known, allowance))
+    {
         Some(read) => read,
         None => {
+            let split = split_source(&source);
+            if let Ok(split) = &split {
+                allowance
+                    .charge_document(&split.document)
+                    .map_err(unaffordable)?;
+            }
+            // Its errors come first, because they have their lines.
             let config = weir_config::load_source(&source)?;
-            let split = split_source(&source)
-                .map_err(|error| unreadable(&path.display().to_string(), &error))?;
-            (split, config)
+            (split.map_err(|error| failed(&error))?, config)
         }
     };
-    let versions: Option<Vec<_>> = opened.0.into_inner().into_iter().collect();
+    let versions: Option<Vec<_>> = opened.versions.into_inner().into_iter().collect();
     split.document.read_from = versions.map(Into::into);
     Ok((split, config))
 }
 
 /// Returns `None` if there may be something new to report, because only the text has the lines.
-fn read_changes(source: &Source, known: CheckedDocument<'_>) -> Option<(Split, Config)> {
+fn read_changes(
+    source: &Source,
+    known: CheckedDocument<'_>,
+    allowance: &MemoryAllowance,
+) -> Option<(Split, Config)> {
     let mut split = split_exactly(source).filter(|split| split.process == *known.process)?;
     split.document.share_with(known.document);
+    // If this attempt fails, its memory is free again for the next.
+    let attempt = allowance.clone();
+    attempt
+        .charge_change(known.document, known.config, &split.document)
+        .ok()?;
     let config =
         validate_change(known.process, known.document, known.config, &split.document).ok()?;
     // Some warnings about listeners apply only to files.
-    let has_no_news = config.listeners == known.config.listeners
-        && config
+    let has_news = config.listeners != known.config.listeners
+        || config
             .warnings
             .iter()
-            .all(|warning| known.config.warnings.contains(warning));
-    has_no_news.then_some((split, config))
+            .any(|warning| !known.config.warnings.contains(warning));
+    if has_news {
+        return None;
+    }
+    allowance
+        .charge(|| attempt.charged() - allowance.charged())
+        .ok()?;
+    Some((split, config))
 }
 
 /// Reports whether [`read`] would certainly return this document again. Opens no file.
@@ -95,7 +126,7 @@ pub fn file_version(path: &Path) -> FileVersion {
 /// # Errors
 /// As for [`read`], and for closed routes.
 pub fn load(path: &Path) -> Result<(Source, Config), ConfigErrors> {
-    let source = OpenedFiles::default().source(path)?;
+    let source = OpenedFiles::new(&MemoryAllowance::default()).source(path)?;
     let config = weir_config::load_source(&source)?;
     reject_closed_routes(&config)?;
     Ok((source, config))
@@ -126,7 +157,7 @@ pub fn reject_closed_routes(config: &Config) -> Result<(), ConfigErrors> {
 /// # Errors
 /// Every syntax error in its files, or why a file cannot be read.
 pub fn parse(path: &Path, is_part: bool) -> Result<(serde_json::Value, SecretSet), ConfigErrors> {
-    let source = OpenedFiles::default().source(path)?;
+    let source = OpenedFiles::new(&MemoryAllowance::default()).source(path)?;
     weir_config::to_json(&if is_part { source.as_part() } else { source })
 }
 
@@ -141,12 +172,22 @@ pub fn is_part(path: &Path) -> bool {
         .is_ok_and(|table| table.keys().all(|key| OBJECTS.contains(&&**key)))
 }
 
-/// The files and directories that were read, with their versions. `None` stands for the files whose
-/// text is inserted for `file:PATH`.
-#[derive(Default)]
-struct OpenedFiles(RefCell<Vec<Option<(PathBuf, FileVersion)>>>);
+/// Reads the files of a configuration.
+struct OpenedFiles<'a> {
+    /// The files and directories that were read, with their versions. `None` stands for the files
+    /// whose text is inserted for `file:PATH`.
+    versions: RefCell<Vec<Option<(PathBuf, FileVersion)>>>,
+    allowance: &'a MemoryAllowance,
+}
 
-impl OpenedFiles {
+impl OpenedFiles<'_> {
+    fn new(allowance: &MemoryAllowance) -> OpenedFiles<'_> {
+        OpenedFiles {
+            versions: RefCell::default(),
+            allowance,
+        }
+    }
+
     fn source(&self, path: &Path) -> Result<Source, ConfigErrors> {
         let name = path.display().to_string();
         let text = self
@@ -176,9 +217,16 @@ impl OpenedFiles {
 
     fn text(&self, path: &Path) -> io::Result<String> {
         self.note(path);
+        // The source has a copy of the text.
+        self.allowance
+            .charge(|| 2 * file_size(path))
+            .map_err(io::Error::other)?;
         let text = read_text(path, CONFIG_BYTES_MAX)?;
+        self.allowance
+            .charge(|| parsed_file_bytes(&text) + INSERTED_COPIES * inserted_bytes(path, &text))
+            .map_err(io::Error::other)?;
         if text.contains("${file:") {
-            self.0.borrow_mut().push(None);
+            self.versions.borrow_mut().push(None);
         }
         Ok(text)
     }
@@ -188,8 +236,24 @@ impl OpenedFiles {
         let noted = path.to_owned();
         let version = within(READ_WITHIN, move || file_version(&noted));
         let version = version.ok().map(|version| (path.to_owned(), version));
-        self.0.borrow_mut().push(version);
+        self.versions.borrow_mut().push(version);
     }
+}
+
+/// Returns the size of a file; 0 if that is not known.
+fn file_size(path: &Path) -> u64 {
+    let path = path.to_owned();
+    let size = within(READ_WITHIN, move || Some(fs::metadata(path).ok()?.size()));
+    size.ok().flatten().unwrap_or(0)
+}
+
+/// Returns the size of all files that are inserted into the `text` of the file at `path`.
+fn inserted_bytes(path: &Path, text: &str) -> u64 {
+    let variables = text.split("${file:").skip(1);
+    let names = variables.filter_map(|rest| Some(rest.split_once('}')?.0));
+    names
+        .map(|name| file_size(&path.with_file_name(name)))
+        .sum()
 }
 
 /// Returns the value of an environment variable or, if the name is `file:PATH`, the text of that
@@ -270,7 +334,7 @@ mod tests {
             config,
         });
         fs::write(&path, site("b") + &site("a")).unwrap();
-        let (split, next) = read_after(&path, known).unwrap();
+        let (split, next) = read_after(&path, known, &MemoryAllowance::default()).unwrap();
         assert_eq!(split, read(&path).unwrap().0);
         assert_eq!(next.sites.differences(&config.sites).count(), 1);
         for added in [
@@ -283,10 +347,37 @@ mod tests {
         ] {
             fs::write(&path, site("a") + added).unwrap();
             assert_eq!(
-                read_after(&path, known).unwrap_err().errors,
+                read_after(&path, known, &MemoryAllowance::default())
+                    .unwrap_err()
+                    .errors,
                 read(&path).unwrap_err().errors
             );
         }
+    }
+
+    #[test]
+    fn reading_stops_at_the_allowance_wherever_the_memory_is_needed() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("weir.toml");
+        let sites = |count: usize, keys: &str| -> String {
+            let site = |n| format!("[[site]]\nhosts = 'h{n}'\nreturn.status = 200\n{keys}\n");
+            (0..count).map(site).collect()
+        };
+        let fits = |text: &str| {
+            fs::write(&path, text).unwrap();
+            let allowance = MemoryAllowance::new(Some(1 << 20));
+            let read = read_after(&path, None, &allowance);
+            assert_eq!(read.is_ok(), allowance.check().is_ok(), "{text}");
+            read.is_ok()
+        };
+        fs::write(folder.path().join("many.conf"), sites(500, "")).unwrap();
+        fs::write(folder.path().join("page"), "x".repeat(30_000)).unwrap();
+        let defaults = "[[site_defaults.route]]\npath = '/a'\nreturn.status = 204\n";
+        assert!(fits(&sites(30, "")));
+        assert!(!fits(&"# A comment.\n".repeat(50_000)));
+        assert!(!fits("include = '*.conf'"));
+        assert!(!fits(&sites(30, "return.body = '${file:page}'")));
+        assert!(!fits(&(sites(30, "") + &defaults.repeat(30))));
     }
 
     #[test]
@@ -309,7 +400,7 @@ mod tests {
         });
         text += "[[shard]]\nname = 's'\nkey.header = 'x-forwarded-for'\nmodulo = ['a']";
         fs::write(&path, &text).unwrap();
-        assert!(read_after(&path, known).is_err());
+        assert!(read_after(&path, known, &MemoryAllowance::default()).is_err());
     }
 
     #[test]

@@ -213,6 +213,34 @@ fn admin_can_repair_a_node_without_memory_to_spare_but_not_copy_its_configuratio
 }
 
 #[test]
+fn reload_is_charged_by_the_new_file_and_those_it_includes() {
+    let upstream = Upstream::named("x");
+    let folder = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &folder);
+    let admin = proxy.api();
+    let included = folder.path().join("more.toml");
+    let text = format!("include = {included:?}\n{}", proxy.text());
+    std::fs::write(proxy.directory().join("weir.toml"), text).unwrap();
+    let reload = |more: &str| {
+        std::fs::write(&included, more).unwrap();
+        admin.post("/v1/reload", json!({}))
+    };
+    let site = |n| format!("[[site]]\nhosts = '{n}.test'\ngroup = 'app'\n");
+    let sites = |count: usize| (0..count).map(site).collect::<String>();
+    let route = |n| format!("[[site_defaults.route]]\npath = '/{n}'\nreturn.status = 204\n");
+    let defaults: String = (0..300).map(route).collect();
+    let ring = "[[group]]\nname = 'large'\npolicy = 'ring_hash'\ncheck = false\n\
+                backend = [{ address = '127.0.0.1:1', weight = 65535 }, { address = '[::1]:1' }]";
+    for more in [sites(40_000), sites(300) + &defaults, ring.to_owned()] {
+        let reply = reload(&more);
+        assert!(reply.text.contains("MiB of memory"), "{}", reply.text);
+        reply.rejected(503);
+    }
+    reload(&sites(300)).expect(200);
+    assert_eq!(proxy.client().get("/").status(), 200);
+}
+
+#[test]
 fn lists_of_backends_and_rebuilt_hash_tables_have_a_budget() {
     let upstream = Upstream::named("x");
     let tokens = tempfile::tempdir().unwrap();

@@ -262,8 +262,7 @@ impl Budget {
         }
     }
 
-    /// Sends a change to the control loop. That makes it even if the client leaves, so the turn of
-    /// the request lasts until then.
+    /// Sends a change to the control loop.
     pub(crate) async fn submit(
         &self,
         ops: Vec<Operation>,
@@ -278,12 +277,9 @@ impl Budget {
                 done => return done,
             }
         }
-        conditions.spare_bytes = self.take_rest();
-        let budget = self.clone();
-        let changing = spawn(async move {
-            let done = handle.change(ops, conditions).await;
-            drop(std::mem::take(&mut *budget.0.spending.lock()));
-            done
+        let changing = self.delegate(|spare_bytes| async move {
+            conditions.spare_bytes = spare_bytes;
+            handle.change(ops, conditions).await
         });
         match changing.await.unwrap_or(Err(ChangeError::Ending)) {
             Err(ChangeError::Memory { errors, .. }) if !errors.is_empty() => {
@@ -293,12 +289,28 @@ impl Budget {
         }
     }
 
-    /// Charges all memory that the turn has left. Returns `None` if the node has no limit.
-    fn take_rest(&self) -> Option<u64> {
-        let mut spending = self.0.spending.lock();
-        let rest = spending.turn.as_ref()?.room?.saturating_sub(spending.total);
-        spending.total += rest;
-        Some(rest)
+    /// Passes all memory that the turn has left to `work`, which the control loop does even if the
+    /// client leaves. The turn ends with that work. Returns `None` if the node is shutting down.
+    pub(crate) async fn delegate<F>(&self, work: impl FnOnce(Option<u64>) -> F) -> Option<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let rest = self.rest();
+        self.0.spending.lock().total += rest.unwrap_or(0);
+        let working = work(rest);
+        let budget = self.clone();
+        let task = spawn(async move {
+            let done = working.await;
+            drop(std::mem::take(&mut *budget.0.spending.lock()));
+            done
+        });
+        task.await.ok()
+    }
+
+    /// Returns the memory that the turn has left; `None` if the node has no limit.
+    pub(crate) fn rest(&self) -> Option<u64> {
+        let spending = self.0.spending.lock();
+        Some(spending.turn.as_ref()?.room?.saturating_sub(spending.total))
     }
 
     /// Charges memory that is due to the content of the request, after waiting for a turn if that

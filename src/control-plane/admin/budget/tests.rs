@@ -71,8 +71,9 @@ fn configuration_counts_against_the_room_of_every_role() {
             room: Some(3 * MIB),
         });
         assert_eq!(budget.charge(MIB, MIB), Ok(()));
-        assert_eq!(budget.take_rest(), Some(MIB));
-        assert!(matches!(budget.charge(0, 1), Err(OverBudget::Node { .. })));
+        assert_eq!(budget.rest(), Some(MIB));
+        let over = budget.charge(0, MIB + 1);
+        assert!(matches!(over, Err(OverBudget::Node { .. })));
     }
 }
 

@@ -12,7 +12,6 @@ use weir_control::certificates::{CertificateReader, directory_warnings};
 use weir_control::reload::ReloadError;
 use weir_control::startup::first_document::stateful_warning;
 use weir_control::startup::named_files;
-use weir_document::footprint::file_bytes;
 use weir_runtime::fs::files::{READ_WITHIN, within};
 use weir_runtime::task::spawn_blocking;
 use weir_state::{FieldError, Reload};
@@ -22,7 +21,7 @@ use super::pages;
 use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::access::ApiUser;
-use crate::budget::Budget;
+use crate::budget::{Budget, OverBudget};
 use crate::problem::{problem, problem_with};
 
 pub(super) async fn run(
@@ -30,30 +29,45 @@ pub(super) async fn run(
     Extension(user): Extension<ApiUser>,
     Extension(budget): Extension<Budget>,
     _: NoTrial,
-) -> Response {
+) -> Result<Response, Response> {
     let node = &sources.node;
     budget.take_turn_if_limited().await;
-    if let Err(over) = budget.charge(0, file_bytes(&node.handle.snapshot().file)) {
-        return over.into();
-    }
-    let reloaded = match timeout(WAIT_DEFAULT, node.reloads.request(user.name)).await {
-        Ok(Ok(reloaded)) => reloaded,
-        Ok(Err(ReloadError::Invalid(errors))) => return config_problems(&errors),
-        Ok(Err(rejected)) => return problem(StatusCode::CONFLICT, &rejected.to_string()),
-        Err(_) => return problem(StatusCode::GATEWAY_TIMEOUT, "the reload has not finished"),
-    };
-    let epoch = node.handle.snapshot().epoch.revision();
+    let reloads = Arc::clone(&node.reloads);
     let certificates = node.certificates.clone();
-    let mut warnings = spawn_blocking(move || file_warnings(reloaded.config, certificates))
-        .await
-        .unwrap_or_default();
-    warnings.extend(reloaded.warnings);
-    pages::json(&Reload {
+    let reloading = budget.delegate(|spare_bytes| async move {
+        let request = reloads.request(user.name, spare_bytes);
+        let reloaded = match timeout(WAIT_DEFAULT, request).await {
+            Ok(Ok(reloaded)) => reloaded,
+            Ok(Err(error)) => return Err(rejection(&error)),
+            Err(_) => {
+                return Err(problem(
+                    StatusCode::GATEWAY_TIMEOUT,
+                    "the reload has not finished",
+                ));
+            }
+        };
+        let mut warnings = spawn_blocking(move || file_warnings(reloaded.config, certificates))
+            .await
+            .unwrap_or_default();
+        warnings.extend(reloaded.warnings);
+        Ok(warnings)
+    });
+    let warnings = reloading.await.ok_or(OverBudget::Abandoned)??;
+    let epoch = node.handle.snapshot().epoch.revision();
+    Ok(pages::json(&Reload {
         epoch,
         path: node.config_path.display().to_string(),
         ignored: node.control.file_ignored.read() > 0,
         warnings,
-    })
+    }))
+}
+
+fn rejection(error: &ReloadError) -> Response {
+    match error {
+        ReloadError::Invalid(errors) => config_problems(errors),
+        ReloadError::Memory(_) => problem(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
+        ReloadError::Rejected(_) => problem(StatusCode::CONFLICT, &error.to_string()),
+    }
 }
 
 fn config_problems(errors: &ConfigErrors) -> Response {

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
 use weir_config::{AdminRole, duration_text};
-use weir_document::footprint::file_bytes;
+use weir_document::footprint::MemoryAllowance;
 use weir_document::{Operation, TrialEnd, TrialResult, TrialTerms};
 use weir_host::config_file;
 use weir_runtime::clock::unix_time;
@@ -97,18 +97,22 @@ pub(super) async fn check_file(
     {
         return Ok(());
     }
-    budget.charge(0, file_bytes(&snapshot.file))?;
     let edited = budget.run(move |budget| {
+        let allowance = MemoryAllowance::new(budget.rest());
+        let read = config_file::read_after(&path, None, &allowance);
+        budget.charge(0, allowance.charged())?;
         // A node cannot start from an invalid file.
-        let (file, _) = config_file::read(&path).ok()?;
+        let Ok((file, _)) = read else {
+            return Ok(None);
+        };
         let current = &snapshot.document;
         // The caller reports any errors in the change.
         let changed = current
             .changed_while(&ops, unix_time(), &|| budget.check().is_ok())
-            .ok()?;
-        current.also_edited_in(&changed, &snapshot.file, &file)
+            .ok();
+        Ok(changed.and_then(|changed| current.also_edited_in(&changed, &snapshot.file, &file)))
     });
-    let Some(object) = edited.await? else {
+    let Some(object) = edited.await.flatten()? else {
         return Ok(());
     };
     let detail = format!(

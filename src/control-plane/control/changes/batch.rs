@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use weir_document::footprint::{Unaffordable, charge_change};
+use weir_document::footprint::{MemoryAllowance, Unaffordable};
 use weir_document::{
     Damage, Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
 };
@@ -134,23 +134,8 @@ fn evaluate(
         .document
         .changed_while(&request.ops, unix_time(), &has_time)?;
     request.conditions.check_role(&before.document, &changed)?;
-    let spare_bytes = request.conditions.spare_bytes;
-    let spare = spare_bytes.unwrap_or(u64::MAX);
-    let mut needed = 0;
-    let mut charge = |bytes| {
-        needed += bytes;
-        if needed > spare { Err(needed) } else { Ok(()) }
-    };
-    let over_budget = |over: Unaffordable<u64>| ChangeError::Memory {
-        needed: over.reason,
-        spare,
-        errors: over.errors,
-    };
-    let mut table_bytes = 0;
-    if spare_bytes.is_some() {
-        table_bytes = charge_change(&before.document, &before.config, &changed, &mut charge)
-            .map_err(over_budget)?;
-    }
+    let allowance = MemoryAllowance::new(request.conditions.spare_bytes);
+    let table_bytes = allowance.charge_change(&before.document, &before.config, &changed)?;
     if let Some(terms) = request.conditions.trial {
         // Other errors are reported below, as those of the trial.
         if let Ok(accepted) =
@@ -184,10 +169,11 @@ fn evaluate(
         request
             .conditions
             .check_tables(before.served(), after.served(), &snapshot.facts)?;
-        if spare_bytes.is_some() {
-            let rebuilt = rebuilt_bytes(before.served(), after.served(), &snapshot.facts);
-            charge(table_bytes + rebuilt).map_err(|needed| over_budget(needed.into()))?;
-        }
+        allowance
+            .charge(|| {
+                table_bytes + rebuilt_bytes(before.served(), after.served(), &snapshot.facts)
+            })
+            .map_err(Unaffordable::from)?;
     }
     let force = request.conditions.force;
     check_moves(before.checked(), after.checked(), &request.ops, force)?;

@@ -13,7 +13,7 @@ use weir_telemetry::stats::ControlStats;
 use super::{ValidConfig, listed};
 use crate::changes::request::Snapshot;
 use crate::process::log_level;
-use crate::reload::{self, ReloadRequests};
+use crate::reload::{self, ReloadError, ReloadRequests};
 
 /// The configuration file as it was last read.
 pub(crate) struct ReloadedFile {
@@ -43,12 +43,19 @@ impl ReloadedFile {
 
     /// Reads the file again, and returns it if it must be applied. With a persistent store it is
     /// not, but its differences from the `current` objects cause warnings.
-    pub(super) fn read(&mut self, served: &ValidConfig) -> Option<Split> {
+    pub(super) fn read(&mut self, served: &ValidConfig, snapshot: &Snapshot) -> Option<Split> {
         let known = self.last_valid.as_ref().unwrap_or(served).checked();
-        let Some((split, config)) = self.reloads.read(&self.path, known) else {
-            self.reload_failed(&"the file has errors, which are in the log");
-            return None;
-        };
+        let replaced = (!self.is_overridden).then_some(snapshot);
+        let (split, config) = self
+            .reloads
+            .read(&self.path, known, replaced)
+            .inspect_err(|error| match error {
+                ReloadError::Invalid(_) => {
+                    self.reload_failed(&"the file has errors, which are in the log");
+                }
+                other => self.reload_failed(other),
+            })
+            .ok()?;
         // Only a configuration that was made from objects can be changed in parts.
         self.last_valid = config.index.is_some().then(|| ValidConfig {
             process: split.process.clone(),

@@ -105,7 +105,7 @@ impl Changes {
     }
 
     async fn reload(&mut self) {
-        if let Some(split) = self.file.read(&self.current) {
+        if let Some(split) = self.file.read(&self.current, &self.handle.snapshot()) {
             // A newer file replaces an older one that is still being resolved.
             self.lookups.cancel_reload();
             self.begin(ChangeOrigin::Reload(split)).await;

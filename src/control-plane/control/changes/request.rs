@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use weir_base::epoch::Epoch;
 use weir_base::limits::CHANGES_MAX;
 use weir_config::{AdminRole, Config};
+use weir_document::footprint::{MemoryShortfall, Unaffordable};
 use weir_document::{
     ChangeAuthor, Document, ObjectError, ObjectPath, Operation, OperationError, Section,
     TrialTerms, needs_admin, probes_secrets,
@@ -230,15 +231,12 @@ pub enum ChangeError {
     Machine(String),
     /// The change may take more memory than its conditions allow.
     #[error(
-        "the change may need {} MiB of memory or more, but this node can spare only {} MiB for \
-         this role; a change that conflicts with other objects or affects all sites needs a copy \
-         of the whole configuration; correct or divide it, or raise the memory limit",
-        needed.div_ceil(1 << 20),
-        spare >> 20
+        "the change {shortfall} for this role; a change that conflicts with other objects or \
+         affects all sites needs a copy of the whole configuration; correct or divide it, or raise \
+         the memory limit"
     )]
     Memory {
-        needed: u64,
-        spare: u64,
+        shortfall: MemoryShortfall,
         /// The errors that were found before the memory ran out.
         errors: Vec<ObjectError>,
     },
@@ -321,6 +319,15 @@ impl ChangeError {
             | ChangeError::HandingOver
             | ChangeError::Store(_)
             | ChangeError::Stuck(_) => false,
+        }
+    }
+}
+
+impl From<Unaffordable<MemoryShortfall>> for ChangeError {
+    fn from(over: Unaffordable<MemoryShortfall>) -> ChangeError {
+        ChangeError::Memory {
+            shortfall: over.reason,
+            errors: over.errors,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! The size of a text says little: an object of seven bytes takes a hundred times that once it is
 //! parsed, and each site gets a copy of the defaults. The estimates are meant to be too high.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -63,6 +64,92 @@ pub struct Footprint<'d> {
     config_bytes: u64,
     table_bytes: u64,
     expressions: Vec<&'d str>,
+}
+
+/// The memory that some work may take. Each of its steps is charged before it is taken.
+#[derive(Clone, Default)]
+pub struct MemoryAllowance {
+    /// `None` if the work may take any amount.
+    spare: Option<u64>,
+    charged: Cell<u64>,
+}
+
+/// The error for work that exceeds its [`MemoryAllowance`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "may need {} MiB of memory or more, but this node can spare only {} MiB",
+    needed.div_ceil(1 << 20),
+    spare >> 20
+)]
+pub struct MemoryShortfall {
+    pub needed: u64,
+    pub spare: u64,
+}
+
+impl MemoryAllowance {
+    #[must_use]
+    pub fn new(spare: Option<u64>) -> MemoryAllowance {
+        MemoryAllowance {
+            spare,
+            charged: Cell::new(0),
+        }
+    }
+
+    #[must_use]
+    pub fn charged(&self) -> u64 {
+        self.charged.get()
+    }
+
+    /// Charges the memory that `estimate` returns. Without a limit, it is not called.
+    ///
+    /// # Errors
+    /// As for [`check`](Self::check).
+    pub fn charge(&self, estimate: impl FnOnce() -> u64) -> Result<(), MemoryShortfall> {
+        if self.spare.is_some() {
+            self.charged.set(self.charged().saturating_add(estimate()));
+        }
+        self.check()
+    }
+
+    /// Checks that the work may continue.
+    ///
+    /// # Errors
+    /// If more has been charged than is allowed.
+    pub fn check(&self) -> Result<(), MemoryShortfall> {
+        let needed = self.charged();
+        match self.spare {
+            Some(spare) if needed > spare => Err(MemoryShortfall { needed, spare }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Charges the validation of a change, as [`charge_change`] does. Returns the memory for
+    /// compiling the change.
+    ///
+    /// # Errors
+    /// As for [`check`](Self::check).
+    pub fn charge_change(
+        &self,
+        before: &Document,
+        config: &Config,
+        after: &Document,
+    ) -> Result<u64, Unaffordable<MemoryShortfall>> {
+        if self.spare.is_none() {
+            return Ok(0);
+        }
+        charge_change(before, config, after, &mut |bytes| self.charge(|| bytes))
+    }
+
+    /// Charges the validation of all objects.
+    ///
+    /// # Errors
+    /// As for [`check`](Self::check).
+    pub fn charge_document(&self, document: &Document) -> Result<(), MemoryShortfall> {
+        if self.spare.is_none() {
+            return Ok(());
+        }
+        Footprint::new(document).charge(&mut |bytes| self.charge(|| bytes))
+    }
 }
 
 /// The reason why a change cannot be validated within a budget.
@@ -275,13 +362,6 @@ pub fn section_bytes(section: &Section) -> u64 {
 #[must_use]
 pub fn object_bytes(document: &Document, path: &ObjectPath) -> u64 {
     with_parts(document, path).map(entry_bytes).sum()
-}
-
-/// Returns the memory that reading the file with these objects takes.
-#[must_use]
-pub fn file_bytes(file: &Document) -> u64 {
-    let entries = file.entries.values();
-    entries.map(|entry| 3 * entry_bytes(entry)).sum()
 }
 
 /// Returns the memory for the objects that these operations take back, if they are an undo.
