@@ -331,6 +331,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sheds load: {{ $labels.action }}"
           action: "weir_overload_pressure_ratio shows which resource runs out: raise its limit ([overload], LimitNOFILE=, the cgroup's memory) or add a node; weir_overload_shed_total counts the connections shed."
+      - alert: WeirMetricsPartial
+        expr: weir_metrics_partial > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has no memory to spare for the metrics of its sites, groups and backends"
+          action: "The alerts about those cannot fire for this node. Raise overload.memory_max or the cgroup's memory."
       - alert: WeirKubernetesWatch
         expr: weir_kubernetes_watches_interrupted > 0
         for: 5m

@@ -1,14 +1,13 @@
 //! Finds the clients and rate limits behind the keys that workers count.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use weir_balance::admission::access::ClientRate;
 use weir_balance::table::Table;
 use weir_telemetry::top::{LimitedClient, SketchSummary, client_name, client_of_key};
 
-/// Returns all rate limits by their ids.
-pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
+/// Returns the rate limits of all listeners. Those of a site appear for each of its listeners.
+pub(crate) fn limits(table: &Table) -> impl Iterator<Item = &ClientRate> {
     let listeners = table.listeners.iter().flatten();
     let rules = listeners.flat_map(|listener| {
         let of_sites = listener.sites.iter().flat_map(|site| {
@@ -20,8 +19,7 @@ pub(crate) fn limits_by_id(table: &Table) -> BTreeMap<u64, &ClientRate> {
         });
         listener.access.iter().chain(of_sites)
     });
-    let rates = rules.flat_map(|rules| rules.rates());
-    rates.map(|rate| (rate.id(), rate)).collect()
+    rules.flat_map(|rules| rules.rates())
 }
 
 /// Returns the clients that were rejected with the number of times, the highest first.

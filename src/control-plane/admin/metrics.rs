@@ -1,6 +1,5 @@
 //! The metrics page. Where it shows the same as the admin API, it is made from the same state.
 
-use std::cell::LazyCell;
 use std::collections::{BTreeMap, HashMap};
 use std::time::SystemTime;
 
@@ -23,12 +22,21 @@ use weir_telemetry::exposition::{
 use weir_tls::TlsFiles;
 
 use super::status::{backend_counters, group_state, listener_counters, token_keys};
-use super::{ApiContext, VERSION};
+use super::{ApiContext, VERSION, budget};
 
-/// Writes the page in parts.
+/// The memory for the metrics of a backend, a group and a route while a page is written.
+const BACKEND_BYTES: usize = 1536;
+const GROUP_BYTES: usize = 1024;
+const ROUTE_BYTES: usize = 256;
+
+/// Writes the page in parts. A node that cannot spare the memory for its backends, groups and routes
+/// leaves them out, because its own metrics are needed most when it is full.
 pub(super) fn render(sources: &ApiContext, parts: PageParts) {
     let current = sources.node.view.load_full();
     let view = current.as_deref();
+    let bytes = view.map_or(0, object_bytes) * sources.pages.in_progress();
+    let is_partial = !budget::can_spare(sources, bytes as u64);
+    let objects = if is_partial { None } else { view };
     let threads = sources
         .node
         .workers
@@ -47,13 +55,14 @@ pub(super) fn render(sources: &ApiContext, parts: PageParts) {
             .map(|worker| worker.adopted)
             .collect(),
         detail: sources.detail,
+        is_partial,
         listeners: view.map(listeners).unwrap_or_default(),
-        routes: view.map(routes).unwrap_or_default(),
+        routes: objects.map(routes).unwrap_or_default(),
         incidents: sources.node.monitor.incidents(),
-        groups: view
+        groups: objects
             .map(|view| groups(&view.table, sources.node.handle.health()))
             .unwrap_or_default(),
-        backends: view.map(backends).unwrap_or_default(),
+        backends: objects.map(backends).unwrap_or_default(),
         workers: &sources.node.workers,
         threads: threads.collect(),
         control: &sources.node.control,
@@ -67,6 +76,12 @@ pub(super) fn render(sources: &ApiContext, parts: PageParts) {
         process: process::facts(sources.started),
     };
     exposition::render(&facts, parts);
+}
+
+fn object_bytes(view: &TableMetadata) -> usize {
+    BACKEND_BYTES * view.backends().len()
+        + GROUP_BYTES * view.table.groups.len()
+        + ROUTE_BYTES * view.routes().len()
 }
 
 /// Returns when the certificates and revocation lists expire, with the names of their files.
@@ -127,7 +142,6 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
 }
 
 fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
-    let briefs = LazyCell::new(|| health.briefs());
     let statuses = health.statuses();
     let facts = table.whole_groups().map(|group| {
         let state = group_state(group, health);
@@ -170,7 +184,7 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
             .filter(|(_, count)| limit.is_some() || *count > 0);
         GroupFacts {
             roles: if group.config.check.selects_primary {
-                count_roles(group, &briefs)
+                count_roles(group, &health.briefs([group]))
             } else {
                 Vec::new()
             },

@@ -70,6 +70,11 @@ impl Default for PageSlots {
 }
 
 impl PageSlots {
+    /// Returns the number of pages that are being rendered.
+    pub(super) fn in_progress(&self) -> usize {
+        PAGES_MAX - self.pages.available_permits()
+    }
+
     /// Adds a request that waits until the returned value is dropped; `None` if too many wait.
     fn wait(&self, network: Option<IpAddr>) -> Option<WaitingRequest<'_>> {
         let mut waiting = self.waiting.lock();

@@ -259,13 +259,45 @@ fn lists_of_backends_and_rebuilt_hash_tables_have_a_budget() {
     admin
         .post("/v1/groups/ring/backends/a/drain", json!({}))
         .expect(200);
-    for target in ["/v1/status?backends", "/v1/backends"] {
+    for target in [
+        "/v1/status?backends",
+        "/v1/backends",
+        "/v1/top?limit=9999",
+        "/v1/traffic/busiest?limit=9999",
+    ] {
         admin.get(target).rejected(503);
+    }
+    let viewer = user(&proxy, "viewer");
+    viewer.get("/v1/requests?limit=1000").rejected(503);
+    for target in ["/v1/status?groups=false", "/v1/top", "/v1/requests"] {
+        viewer.get(target).expect(200);
     }
     admin.get("/v1/backends?group=ring").expect(200);
     let status = ctl.weir(&["ctl", "status"]);
     assert_eq!(status.code, 1, "{status:?}");
     assert!(status.out.contains("epoch"), "{status:?}");
+}
+
+#[test]
+fn full_node_leaves_its_backends_out_of_the_metrics_until_it_has_room() {
+    let upstream = Upstream::named("x");
+    let tokens = tempfile::tempdir().unwrap();
+    let proxy = start(&upstream, &tokens);
+    let addresses = (0..1500).map(|n| format!("127.0.{}.{}:1", n / 250, 1 + n % 250));
+    let many = json!({"check": false, "backends": Vec::from_iter(addresses)});
+    let scrape = |limit: &str| {
+        let command = format!("settings set overload.memory_max={limit} --wait");
+        proxy.ctl().run(&command);
+        proxy.api().get("/metrics").text
+    };
+    scrape("1GiB");
+    proxy.api().put("/v1/groups/many", many).expect(201);
+
+    let page = scrape("32MiB");
+    assert!(page.contains("\nweir_metrics_partial 1\n"));
+    assert!(page.contains("listener=\"web\"") && !page.contains("group=\"many\""));
+    let page = scrape("1GiB");
+    assert!(page.contains("\nweir_metrics_partial 0\n") && page.contains("group=\"many\""));
 }
 
 #[test]

@@ -1,7 +1,5 @@
 //! Problems of groups, their backends and shard rules.
 
-use std::cell::LazyCell;
-
 use weir_balance::backends::availability::BreakerState;
 use weir_balance::backends::judgement::Avoidance;
 use weir_balance::table::{Backend, Group};
@@ -36,8 +34,8 @@ pub(super) fn find(
 ) {
     let health = sources.node.handle.health();
     let snapshot = sources.node.handle.snapshot();
-    let briefs = LazyCell::new(|| health.briefs());
     for group in view.table.whole_groups().filter(|group| !is_whole(group)) {
+        let briefs = health.briefs([group]);
         let primaries: Vec<_> = group
             .backends
             .iter()

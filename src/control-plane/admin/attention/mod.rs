@@ -17,18 +17,20 @@ mod unsaved;
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 pub(crate) use hanging::{HangingScan, scan_for_hanging};
 pub(crate) use unsaved::UnsavedObjects;
 use weir_control::tables::metadata::TableMetadata;
-use weir_state::{AttentionItem, AttentionKind, AttentionSubject, Severity, Status};
+use weir_state::{AttentionItem, AttentionKind, AttentionSubject, Group, Severity, Status};
 
 use crate::ApiContext;
 
 /// Maximum number of items of one kind, and of all items.
 const KIND_ITEMS_MAX: usize = 3;
 const ITEMS_MAX: usize = 20;
+
+/// The number of problems at which the list is shortened before all have been found.
+const FOUND_MAX: usize = 256;
 
 /// The problems that have been found so far.
 #[derive(Default)]
@@ -71,9 +73,19 @@ pub(crate) fn list(
     list.into_items()
 }
 
+/// Reports whether the list needs the state of this group.
+pub(crate) fn is_reported(group: &Group) -> bool {
+    let mut list = AttentionList::default();
+    groups::limits(&mut list, group);
+    !list.0.is_empty()
+}
+
 impl AttentionList {
     /// Adds a problem, with the advice for its kind.
     fn add(&mut self, severity: Severity, kind: AttentionKind, text: String) -> &mut RankedItem {
+        if self.0.len() >= FOUND_MAX {
+            self.shorten_kinds();
+        }
         let item = AttentionItem {
             severity,
             kind,
@@ -89,20 +101,22 @@ impl AttentionList {
 
     /// Returns the worst items of each kind, and counts of the others.
     fn into_items(mut self) -> Vec<AttentionItem> {
-        self.0
-            .sort_by_key(|ranked| (ranked.item.severity, Reverse(ranked.rank)));
-        let mut by_kind = BTreeMap::<AttentionKind, Vec<AttentionItem>>::new();
-        for RankedItem { item, .. } in self.0 {
-            by_kind.entry(item.kind).or_default().push(item);
-        }
-        let mut all = Vec::new();
-        for (kind, mut items) in by_kind {
+        self.shorten_kinds();
+        self.0.sort_by_key(|ranked| ranked.item.severity);
+        shorten(&mut self.0, ITEMS_MAX, AttentionKind::Other);
+        self.0.into_iter().map(|ranked| ranked.item).collect()
+    }
+
+    /// Keeps the worst items of each kind, and counts the others.
+    fn shorten_kinds(&mut self) {
+        let mut found = std::mem::take(&mut self.0);
+        found.sort_by_key(|ranked| (ranked.item.kind, ranked.item.severity, Reverse(ranked.rank)));
+        while let Some(kind) = found.first().map(|ranked| ranked.item.kind) {
+            let count = found.partition_point(|ranked| ranked.item.kind == kind);
+            let mut items = found.drain(..count).collect();
             shorten(&mut items, KIND_ITEMS_MAX, kind);
-            all.extend(items);
+            self.0.append(&mut items);
         }
-        all.sort_by_key(|item| item.severity);
-        shorten(&mut all, ITEMS_MAX, AttentionKind::Other);
-        all
     }
 }
 
@@ -124,21 +138,22 @@ impl RankedItem {
 }
 
 /// Replaces the end of a sorted list by an item that counts it, if the list is too long.
-fn shorten(items: &mut Vec<AttentionItem>, items_max: usize, kind: AttentionKind) {
+fn shorten(items: &mut Vec<RankedItem>, items_max: usize, kind: AttentionKind) {
     if items.len() <= items_max {
         return;
     }
     let rest = items.split_off(items_max - 1);
-    let count = rest.iter().map(|item| item.count).sum();
+    let count = rest.iter().map(|ranked| ranked.item.count).sum();
     let (what, advice) = wording(kind);
-    items.push(AttentionItem {
-        severity: rest[0].severity,
+    let item = AttentionItem {
+        severity: rest[0].item.severity,
         kind,
         text: format!("{count} more {what}"),
         advice: advice.to_owned(),
         subject: None,
         count,
-    });
+    };
+    items.push(RankedItem { item, rank: 0 });
 }
 
 /// Returns what follows "12 more" for several problems of a kind, and the advice for all of them.

@@ -16,6 +16,7 @@ fn thousands_of_problems_are_counted_behind_the_worst() {
             _ => 1,
         };
         add_group(&mut list, &format!("g{number}"), 4 - down, down);
+        assert!(list.0.len() <= FOUND_MAX);
     }
     let items = list.into_items();
     assert_eq!(

@@ -1,5 +1,7 @@
 //! Problems that the traffic of the last minute shows: errors, and clients that stand out.
 
+use std::collections::{HashMap, HashSet};
+
 use strum::VariantArray;
 use weir_balance::table::Table;
 use weir_control::tables::metadata::TableMetadata;
@@ -10,7 +12,7 @@ use weir_telemetry::traffic::Incident;
 
 use super::{AttentionList, quoted};
 use crate::ApiContext;
-use crate::clients::{limits_by_id, name_of_client, rejected_clients};
+use crate::clients::{limits, name_of_client, rejected_clients};
 
 /// A client is reported if it has sent more than half of all requests and at least this many, and
 /// there are at least [`CLIENTS_MIN`] clients.
@@ -121,7 +123,11 @@ fn limited_clients(list: &mut AttentionList, table: &Table, limited: &SketchSumm
     if rejected.is_empty() {
         return;
     }
-    let limits = limits_by_id(table);
+    let ids: HashSet<u64> = rejected.iter().map(|(client, _)| client.limit).collect();
+    let limits: HashMap<u64, _> = limits(table)
+        .filter(|rate| ids.contains(&rate.id()))
+        .map(|rate| (rate.id(), rate))
+        .collect();
     for (rejected, count) in rejected {
         let Some(limit) = limits.get(&rejected.limit) else {
             continue;

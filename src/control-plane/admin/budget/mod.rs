@@ -168,6 +168,11 @@ pub(crate) async fn admit(
     budget.0.count_unread(response, only_reads).await
 }
 
+/// Reports whether the node can spare this much memory for work that has no role.
+pub(crate) fn can_spare(sources: &ApiContext, bytes: u64) -> bool {
+    bytes <= SMALL_BYTES || MemoryRoom::latest(sources).is_none_or(|room| bytes <= room.spare)
+}
+
 impl Default for Budgets {
     fn default() -> Budgets {
         Budgets {
@@ -441,11 +446,7 @@ impl Budget {
     }
 
     fn latest_room(&self) -> Option<MemoryRoom> {
-        let sources = &self.0.sources;
-        MemoryRoom::new(
-            &sources.table().overload,
-            sources.node.resources.latest().memory,
-        )
+        MemoryRoom::latest(&self.0.sources)
     }
 }
 
@@ -466,6 +467,12 @@ impl Drop for Spending {
 }
 
 impl MemoryRoom {
+    /// Returns the room by the latest sample, without a system call.
+    fn latest(sources: &ApiContext) -> Option<MemoryRoom> {
+        let usage = sources.node.resources.latest().memory;
+        MemoryRoom::new(&sources.table().overload, usage)
+    }
+
     /// Returns `None` if the memory of the node has no limit.
     fn new(limits: &Overload, usage: MemoryUsage) -> Option<MemoryRoom> {
         let own = limits

@@ -16,7 +16,7 @@ use weir_telemetry::quantiles::Buckets;
 
 use super::latency;
 
-/// The memory for the health of any backend, for a selected one, and for its histogram.
+/// The memory for any backend of a selected group, for a selected one, and for its histogram.
 const BRIEF_BYTES: usize = 256;
 const BACKEND_BYTES: usize = 1536;
 const HISTOGRAM_BYTES: usize = 32 << 10;
@@ -37,8 +37,8 @@ impl BackendFilter {
     pub(crate) fn response_bytes(&self, table: &Table) -> u64 {
         let mut bytes = HISTOGRAM_BYTES * self.latency.len();
         for group in table.whole_groups() {
-            bytes += BRIEF_BYTES * group.backends.len();
             if self.has_group(&group.name) {
+                bytes += BRIEF_BYTES * group.backends.len();
                 let backends = group.backends.iter();
                 bytes +=
                     BACKEND_BYTES * backends.filter(|backend| self.has_backend(backend)).count();
@@ -70,13 +70,13 @@ pub(crate) fn backends(
     health: &HealthHandle,
     filter: &BackendFilter,
 ) -> Vec<state::Backend> {
-    let mut briefs = health.briefs();
     let entries = view.backends();
     let mut shown = Vec::new();
     for group in view.table.whole_groups() {
         if !filter.has_group(&group.name) {
             continue;
         }
+        let mut briefs = health.briefs([group]);
         let family = Family::Backends(group.name.clone());
         let planned = group.backends.iter();
         for backend in planned.filter(|backend| filter.has_backend(backend)) {

@@ -46,9 +46,11 @@ pub(super) fn token_keys(view: &TableMetadata) -> Vec<state::TokenKeys> {
     shown.collect()
 }
 
-/// Returns the response of `/v1/status`, with the selected backends and sites.
+/// Returns the response of `/v1/status`, with the selected backends and sites. Without those and
+/// the groups, it takes so little memory that even a full node can make it.
 pub(super) async fn status(
     sources: &Arc<ApiContext>,
+    has_groups: bool,
     filter: Option<&BackendFilter>,
     site_filter: Option<&SiteFilter>,
 ) -> state::Status {
@@ -66,7 +68,12 @@ pub(super) async fn status(
         (Some(view), Some(filter)) => sites::sites(view, filter, &sources.node.logs.site_directory),
         _ => (Vec::new(), 0),
     };
-    let groups = view.map(|view| groups(view, health)).unwrap_or_default();
+    let groups = view
+        .into_iter()
+        .flat_map(|view| view.table.whole_groups())
+        .map(|group| group_state(group, health))
+        .filter(|group| has_groups || attention::is_reported(group))
+        .collect();
     let mut status = state::Status {
         at_ms: unix_millis(),
         node: node::this(sources, &progress),
@@ -113,6 +120,9 @@ pub(super) async fn status(
             .collect(),
     };
     status.attention = attention::list(sources, view, &status);
+    if !has_groups {
+        status.groups.clear();
+    }
     status
 }
 
@@ -189,11 +199,6 @@ fn store(following: &Following, sources: &ApiContext) -> state::Store {
             .as_ref()
             .map(ToString::to_string),
     }
-}
-
-fn groups(view: &TableMetadata, health: &HealthHandle) -> Vec<state::Group> {
-    let planned = view.table.whole_groups();
-    planned.map(|group| group_state(group, health)).collect()
 }
 
 pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group {

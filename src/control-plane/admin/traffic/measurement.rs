@@ -475,7 +475,10 @@ fn relay_flows(
 }
 
 fn judge(vertices: &[Vertex], loads: &mut [VertexLoad], health: &HealthHandle) {
-    let mut briefs = health.briefs();
+    let mut briefs = health.briefs(vertices.iter().filter_map(|vertex| match &vertex.object {
+        VertexObject::Group(group) => Some(group),
+        _ => None,
+    }));
     // Backends follow their group, which depends on them.
     for (position, vertex) in yielding(vertices.iter().enumerate().rev()) {
         let mut load = std::mem::take(&mut loads[position]);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::Response;
 use weir_base::time::date::time_text;
 use weir_control::certificates::days_left;
@@ -13,10 +13,26 @@ use weir_tls::{CertificateSource, KeyKind, hex};
 
 use super::pages;
 use crate::ApiContext;
+use crate::budget::Budget;
 
-pub(super) async fn list(State(sources): State<Arc<ApiContext>>) -> Response {
+/// The memory for a certificate in the response, and for each of its names.
+const CERTIFICATE_BYTES: usize = 1536;
+const NAME_BYTES: usize = 128;
+
+pub(super) async fn list(
+    State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
+) -> Response {
     let snapshot = sources.node.handle.snapshot();
     let certificates = snapshot.facts.resolved.tls.files.certificates.sources();
+    let loaded = certificates
+        .iter()
+        .filter_map(|source| source.certificate.as_ref());
+    let names: usize = loaded.map(|certificate| certificate.names.len()).sum();
+    let bytes = CERTIFICATE_BYTES * certificates.len() + NAME_BYTES * names;
+    if let Err(over) = budget.reserve_configured(bytes as u64).await {
+        return over.into();
+    }
     let now = unix_time();
     let items = certificates
         .iter()

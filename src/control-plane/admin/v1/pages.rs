@@ -23,10 +23,12 @@ use super::objects::tag;
 use crate::access::ApiUser;
 use crate::budget::Budget;
 use crate::problem::problem;
+use crate::site_selection::SiteFilter;
 use crate::{ApiContext, respond, status};
 
-/// The memory for a group in the status.
+/// The memory for a group in the status, and for a site while the busiest ones are selected.
 const GROUP_BYTES: u64 = 1024;
+const SITE_BYTES: u64 = 256;
 
 /// The memory for making the description of the API.
 const DESCRIPTION_BYTES: u64 = 12 << 20;
@@ -42,13 +44,17 @@ pub(super) async fn status(
     if params.has_groups {
         bytes += GROUP_BYTES * sources.table().whole_groups().count() as u64;
     }
+    if let Some(SiteFilter::Containing(_)) = params.sites {
+        let table = sources.table();
+        let listeners = table.listeners.iter().flatten();
+        let sites: usize = listeners.map(|listener| listener.sites.len()).sum();
+        bytes += SITE_BYTES * sites as u64;
+    }
     if let Err(over) = budget.reserve_configured(bytes).await {
         return over.into();
     }
-    let mut status = status::status(&sources, backends, params.sites.as_ref()).await;
-    if !params.has_groups {
-        status.groups.clear();
-    }
+    let sites = params.sites.as_ref();
+    let mut status = status::status(&sources, params.has_groups, backends, sites).await;
     if user.role != AdminRole::Admin {
         disguise_hashes(&mut status);
     }

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use schemars::JsonSchema;
@@ -28,7 +28,8 @@ use super::extract::{JsonObject, QueryParams};
 use super::pages::json;
 use super::rpc::read;
 use super::trial::NoTrial;
-use crate::clients::{limits_by_id, rejected_clients};
+use crate::budget::Budget;
+use crate::clients::{limits, rejected_clients};
 use crate::problem::{bad_request, problem};
 use crate::{ApiContext, recent};
 
@@ -100,7 +101,7 @@ impl<'t> ClientCounters<'t> {
             .as_deref()
             .map(parse_client_address)
             .transpose()?;
-        let mut limits = limits_by_id(table);
+        let mut limits: BTreeMap<u64, _> = limits(table).map(|rate| (rate.id(), rate)).collect();
         if let Some(name) = &params.limit {
             limits.retain(|_, rate| *rate.name == **name);
             if limits.is_empty() {
@@ -290,9 +291,14 @@ fn checked_time(name: &str, text: &str, max: Duration) -> Result<Duration, Strin
 /// Finds the counters that `params` select, applies `change` to them, and shows them.
 async fn respond(
     sources: &Arc<ApiContext>,
+    budget: &Budget,
     params: &ClientParams,
     change: impl FnOnce(&mut ClientCounters<'_>) -> Result<(), String>,
 ) -> Response {
+    let bytes = LIMIT_BYTES * limits(&sources.table()).count();
+    if let Err(over) = budget.reserve_configured(bytes as u64).await {
+        return over.into();
+    }
     recent::collect(sources).await;
     let limited = sources.recent.summary(TopKind::Limited, MINUTES_MAX);
     let table = sources.table();
@@ -305,24 +311,29 @@ async fn respond(
     }
 }
 
+/// The memory for a limit while the counters of a client are looked up.
+const LIMIT_BYTES: usize = 384;
+
 const NO_CLIENT: &str = "specify the client, or its key";
 
 pub(super) async fn list(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<ClientParams>,
 ) -> Response {
-    respond(&sources, &params, |_| Ok(())).await
+    respond(&sources, &budget, &params, |_| Ok(())).await
 }
 
 pub(super) async fn clear(
     _: NoTrial,
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<ClientParams>,
 ) -> Response {
     if params.client.is_none() && params.key.is_none() {
         return bad_request(NO_CLIENT);
     }
-    respond(&sources, &params, |counters| {
+    respond(&sources, &budget, &params, |counters| {
         counters.clear();
         Ok(())
     })
@@ -332,6 +343,7 @@ pub(super) async fn clear(
 pub(super) async fn set(
     _: NoTrial,
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<ClientParams>,
     JsonObject(body): JsonObject,
 ) -> Response {
@@ -340,7 +352,10 @@ pub(super) async fn set(
     }
     match read::<OwnRateBody>(body).map(|body| body.checked()) {
         Ok(Ok((rule, lasts))) => {
-            respond(&sources, &params, |counters| counters.set(&rule, lasts)).await
+            respond(&sources, &budget, &params, |counters| {
+                counters.set(&rule, lasts)
+            })
+            .await
         }
         Ok(Err(error)) => problem(StatusCode::UNPROCESSABLE_ENTITY, &error),
         Err(response) => *response,

@@ -1,8 +1,10 @@
 //! What the API shows about health: all backends in short, the latest changes, and details.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use weir_balance::backends::judgement::Avoidance;
+use weir_balance::table::Group;
 use weir_base::id::{BackendSlot, GroupSlot};
 use weir_base::time::millis;
 use weir_health::Moment;
@@ -34,14 +36,18 @@ pub struct HealthBrief {
 }
 
 impl HealthHandle {
-    /// Returns the health of every backend.
+    /// Returns the health of the backends of these groups.
     #[must_use]
-    pub fn briefs(&self) -> BTreeMap<BackendSlot, HealthBrief> {
+    pub fn briefs<'g>(
+        &self,
+        groups: impl IntoIterator<Item = &'g Arc<Group>>,
+    ) -> BTreeMap<BackendSlot, HealthBrief> {
         let tracker = self.tracker();
         let table = &tracker.table;
-        table
-            .backends
-            .iter()
+        groups
+            .into_iter()
+            .flat_map(|group| &group.backends)
+            .filter_map(|backend| table.backends.get_key_value(&backend.slot))
             .map(|(slot, backend)| {
                 let (status, reason) = backend.shown_status();
                 let group = table.groups.get(&backend.entry.group);

@@ -109,6 +109,8 @@ impl ShardKeys {
             if scope.missing.is_empty() || Instant::now() >= deadline {
                 return (load, scope);
             }
+            // Any number of requests may wait at the same time.
+            drop(load);
             sleep(TICK).await;
         }
     }

@@ -139,6 +139,8 @@ pub struct MetricsSnapshot<'a> {
     pub epoch: Epoch,
     /// The level of detail for backends.
     pub detail: BackendDetail,
+    /// True if routes, groups and backends are left out for lack of memory.
+    pub is_partial: bool,
     /// Listeners that have counters.
     pub listeners: Vec<ListenerFacts<'a>>,
     /// Routes that have counters.

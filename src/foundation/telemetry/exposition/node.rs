@@ -12,6 +12,9 @@ pub(super) fn node(page: &mut MetricsWriter, facts: &MetricsSnapshot<'_>) {
     metrics! { page;
         /// Always 1; the version is a label.
         Gauge "weir_build_info" => page.sample(&labels(&[("version", facts.version)]), 1);
+        /// 1 if the metrics of sites, routes, groups and backends are missing, because the node
+        /// cannot spare the memory for them.
+        Gauge "weir_metrics_partial" => page.value(u64::from(facts.is_partial));
         /// Newest epoch published to the workers.
         Gauge "weir_epoch" => page.value(facts.epoch.revision());
         /// Changes of discovered backends since the newest revision of the configuration.

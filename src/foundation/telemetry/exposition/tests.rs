@@ -137,6 +137,7 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
         }],
         version: "1.2.3",
         detail,
+        is_partial: false,
         groups: vec![GroupFacts {
             roles: vec![("primary", 1), ("replica", 1)],
             session_moves: vec![("down", 2)],

@@ -19,7 +19,7 @@ use weir_base::id::BackendSlot;
 use weir_state::RequestSums;
 
 use self::path::without_ids;
-pub use self::sketch::{KEY_BYTES_MAX, Sketch, SketchSummary};
+pub use self::sketch::{ENTRIES_MAX, KEY_BYTES_MAX, Sketch, SketchSummary};
 
 /// Number of complete minutes that a node remembers.
 pub const MINUTES_MAX: usize = 5;

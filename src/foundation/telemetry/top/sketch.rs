@@ -22,8 +22,9 @@ const KEPT_MAX: usize = 256;
 /// The sums of [`RequestSums`], in a form that can be iterated.
 type Sums = [u64; 4];
 
-/// Twice as many as can stay, so that at least 1024 new keys share the cost of making room.
-const ENTRIES_MAX: usize = 2 * 4 * KEPT_MAX;
+/// Maximum number of keys: twice as many as can stay, so that at least 1024 new keys share the cost
+/// of making room.
+pub const ENTRIES_MAX: usize = 2 * 4 * KEPT_MAX;
 
 /// At most a quarter of the slots are in use, so that most searches end at the first.
 const SLOTS: usize = 4 * ENTRIES_MAX;

@@ -1,17 +1,18 @@
 //! `/v1/traffic/busiest`: the busiest clients, paths and hosts of this node in the last minutes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::Uri;
 use axum::response::Response;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use weir_balance::table::Table;
 use weir_state::{Busiest, RankBy};
-use weir_telemetry::top::{MINUTES_MAX, SketchSummary, TopKind, backend_key};
+use weir_telemetry::top::{ENTRIES_MAX, MINUTES_MAX, SketchSummary, TopKind, backend_key};
 
+use crate::budget::Budget;
 use crate::clients::name_of_client;
 use crate::problem::bad_request;
 use crate::v1::extract::QueryParams;
@@ -20,6 +21,9 @@ use crate::{ApiContext, recent};
 
 /// Without `limit`, a list has this many rows, and all further ones above 0.5 %.
 const ROWS: usize = 20;
+
+/// The memory for a row in each of the lists, with their text.
+const ROW_BYTES: usize = 2048;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +40,7 @@ pub(crate) struct TopParams {
 
 pub(crate) async fn show(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     uri: Uri,
     QueryParams(params): QueryParams<TopParams>,
 ) -> Response {
@@ -43,18 +48,23 @@ pub(crate) async fn show(
     if !(1..=MINUTES_MAX).contains(&minutes) {
         return bad_request(&format!("minutes: from 1 to {MINUTES_MAX}"));
     }
+    let rows = params.limit.unwrap_or(ROWS).min(ENTRIES_MAX);
+    if let Err(over) = budget.reserve_configured((ROW_BYTES * rows) as u64).await {
+        return over.into();
+    }
     recent::collect(&sources).await;
     let summary = |kind| sources.recent.summary(kind, minutes);
     let ranked = |summary: &SketchSummary, name_of: &dyn Fn(&[u8]) -> Option<String>| {
-        let mut rows = summary.ranked(params.by, params.limit.unwrap_or(ROWS), name_of);
-        rows.truncate(params.limit.unwrap_or(usize::MAX));
-        rows
+        let mut list = summary.ranked(params.by, rows, name_of);
+        list.truncate(params.limit.unwrap_or(usize::MAX));
+        list
     };
 
     let clients = summary(TopKind::Client);
     let backends = (uri.path() == "/v1/top").then(|| {
-        let names = backend_names(&sources.table());
-        ranked(&summary(TopKind::Backend), &|key| names.get(key).cloned())
+        let counted = summary(TopKind::Backend);
+        let names = backend_names(&sources.table(), &counted);
+        ranked(&counted, &|key| names.get(key).cloned())
     });
     let seconds = sources.recent.span(minutes).as_secs().max(1);
     json(&Busiest {
@@ -72,13 +82,16 @@ fn lossy_text(key: &[u8]) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// Returns the names of the backends by their keys. Removed backends are not among them.
-fn backend_names(table: &Table) -> HashMap<[u8; 16], String> {
+/// Returns the names of the counted backends by their keys. Removed ones are not among them.
+fn backend_names(table: &Table, counted: &SketchSummary) -> HashMap<[u8; 16], String> {
+    let keys: HashSet<&[u8]> = counted.keys().map(|(key, _)| key).collect();
     let mut names = HashMap::new();
     for group in table.whole_groups() {
         for backend in &group.backends {
-            let name = format!("{}/{}", group.name, backend.id);
-            names.insert(backend_key(backend.slot, backend.identity), name);
+            let key = backend_key(backend.slot, backend.identity);
+            if keys.contains(&key[..]) {
+                names.insert(key, format!("{}/{}", group.name, backend.id));
+            }
         }
     }
     names

@@ -4,18 +4,30 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use weir_base::address::{UNIX, UNIX_CLIENT};
+use weir_base::limits::DUMP_ROWS_MAX;
 use weir_control::tables::metadata::TableMetadata;
 use weir_link::connection_dump::{ConnectionInfo, Inquiry};
 
+use crate::budget::Budget;
 use crate::inquiries::WorkerReplies;
 use crate::{ApiContext, respond};
 
-pub(crate) async fn show(State(sources): State<Arc<ApiContext>>) -> Response {
+/// The memory for a connection in the response.
+const ROW_BYTES: usize = 2048;
+
+pub(crate) async fn show(
+    State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
+) -> Response {
+    let bytes = ROW_BYTES * DUMP_ROWS_MAX * sources.node.workers.len();
+    if let Err(over) = budget.reserve_configured(bytes as u64).await {
+        return over.into();
+    }
     let found = WorkerReplies::to(&sources, Inquiry::Connections).await.0;
     let view = sources.node.view.load();
     let workers = found.iter().enumerate().map(|(worker, dump)| match dump {

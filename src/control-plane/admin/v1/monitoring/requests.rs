@@ -18,6 +18,7 @@ use weir_state::{ClosedConnections, RejectedMessage, RejectedMessages, RequestLi
 
 use crate::ApiContext;
 use crate::access::ApiUser;
+use crate::budget::Budget;
 use crate::inquiries::WorkerReplies;
 use crate::problem::bad_request;
 use crate::v1::extract::{JsonObject, QueryParams};
@@ -29,6 +30,10 @@ use crate::v1::trial::NoTrial;
 /// The default and the maximum of `limit`.
 const ROWS: usize = 50;
 const ROWS_MAX: usize = 1000;
+
+/// The memory for a request that a worker lists, and for all its rejected messages.
+const ROW_BYTES: usize = 1024;
+const REJECTED_BYTES: usize = 128 << 10;
 
 /// The conditions on requests and connections, as a query or a body has them.
 #[derive(Default, Deserialize, JsonSchema, PartialEq)]
@@ -88,6 +93,7 @@ impl RequestParams {
 
 pub(crate) async fn list(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<RequestParams>,
 ) -> Response {
     let rows = params.limit.unwrap_or(ROWS);
@@ -96,6 +102,10 @@ pub(crate) async fn list(
         Ok(_) => return bad_request(&format!("limit: at most {ROWS_MAX}; use filters")),
         Err(error) => return bad_request(&error),
     };
+    let bytes = ROW_BYTES * rows * sources.node.workers.len();
+    if let Err(over) = budget.reserve_configured(bytes as u64).await {
+        return over.into();
+    }
     let replies = WorkerReplies::to(&sources, |reply| {
         Inquiry::Requests(Arc::clone(&filter), rows, reply)
     })
@@ -176,8 +186,13 @@ pub(crate) struct RejectionParams {
 
 pub(crate) async fn errors(
     State(sources): State<Arc<ApiContext>>,
+    Extension(budget): Extension<Budget>,
     QueryParams(params): QueryParams<RejectionParams>,
 ) -> Response {
+    let bytes = REJECTED_BYTES * sources.node.workers.len();
+    if let Err(over) = budget.reserve_configured(bytes as u64).await {
+        return over.into();
+    }
     let replies = WorkerReplies::to(&sources, Inquiry::Rejected).await;
     let silent_workers = replies.silent();
     let mut all: Vec<RejectedMessage> = replies.received().flatten().collect();
