@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use weir_cluster::PeerStatus;
 use weir_control::changes::request::ChangeConditions;
-use weir_document::footprint::restore_bytes;
+use weir_document::footprint::{MemoryShortfall, restore_bytes};
 use weir_document::{ChangeAuthor, Damage};
 use weir_store::StoreError;
 
@@ -17,7 +17,7 @@ use super::objects::{PathBody, tagged};
 use super::trial::NoTrial;
 use crate::ApiContext;
 use crate::access::ApiUser;
-use crate::budget::Budget;
+use crate::budget::{Budget, OverBudget};
 use crate::problem::{problem, rejected};
 
 #[derive(JsonSchema, Serialize)]
@@ -41,7 +41,7 @@ pub(super) async fn restore(
             .reserve_configured(restore_bytes(&snapshot.document))
             .await
     {
-        return over.into();
+        return unaffordable(over);
     }
     let Some(restoring) = sources.node.restore_store() else {
         return repair_local_store(&sources, &user, &budget).await;
@@ -64,6 +64,23 @@ pub(super) async fn restore(
         }
         Err(error) => problem(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
     }
+}
+
+/// Explains the ways out. The usual one, a higher limit, is a change that needs the store.
+fn unaffordable(over: OverBudget) -> Response {
+    let OverBudget::Node { needed, room } = over else {
+        return over.into();
+    };
+    let shortfall = MemoryShortfall {
+        needed,
+        spare: room,
+    };
+    let detail = format!(
+        "the restore {shortfall}; run it at another node with the same epoch, or take this one out \
+         of service first; if no node has room, put the output of `weir export --with-secrets` \
+         into the files, raise the memory limit, and start again from the files"
+    );
+    problem(StatusCode::SERVICE_UNAVAILABLE, &detail)
 }
 
 async fn repair_local_store(sources: &ApiContext, user: &ApiUser, budget: &Budget) -> Response {
