@@ -185,8 +185,8 @@ impl<'s> Story<'s> {
 
     fn hot_key(&self) -> StepResult {
         self.start(StagedIncident::Hot)?;
-        let top = "weir ctl shard top by-tenant -n 1";
-        print_lines(&self.repeat_until(top, has_hot_tenant)?, |_| true);
+        let list = "weir ctl shard hot-keys by-tenant -n 1";
+        print_lines(&self.repeat_until(list, has_hot_tenant)?, |_| true);
         let before = self.sample(300, is_of_api)?.only(is_of_api);
         // If someone has watched the rule, its figures include the time before the incident.
         self.poll("weir ctl shard rebalance by-tenant", has_hot_tenant)?;

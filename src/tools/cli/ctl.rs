@@ -13,7 +13,7 @@ use clap_complete::Shell;
 use serde_json::Value;
 
 use super::{
-    HoldArgs, LiveCommand, LogArgs, MoveArgs, ReleaseArgs, ShardRebalanceArgs, ShardTopArgs,
+    HoldArgs, HotKeysArgs, LiveCommand, LogArgs, MoveArgs, ReleaseArgs, ShardRebalanceArgs,
     TrialArgs, TrialCommand,
 };
 
@@ -619,6 +619,8 @@ pub enum ShardCommand {
     Hold(HoldArgs),
     /// List the held keys of a stateful rule
     Holds(Name),
+    /// Show the heaviest keys of each group, over all nodes
+    HotKeys(HotKeysArgs),
     /// List all shard rules
     List,
     /// Show or change single entries of the map of a shard rule, or pin single keys of a hash
@@ -642,8 +644,8 @@ pub enum ShardCommand {
     },
     /// Print a shard rule as a section of the configuration file
     Show(Name),
-    /// Show the heaviest keys of each group, over all nodes
-    Top(ShardTopArgs),
+    /// Deprecated: use hot-keys
+    Top(HotKeysArgs),
 }
 
 /// The commands for entries of the map of a shard rule.

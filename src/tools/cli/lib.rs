@@ -42,7 +42,7 @@ pub use live::{
 };
 pub use log::{LogArgs, Since, StatusFilter, SummaryKey};
 pub use plan_explain::{Explain, HeaderField, PlanArgs, Top, Url};
-pub use shard_load::{ShardRebalanceArgs, ShardTopArgs};
+pub use shard_load::{HotKeysArgs, ShardRebalanceArgs};
 pub use sim::Sim;
 pub use trial::{TrialArgs, TrialCommand};
 

@@ -1,10 +1,10 @@
-//! The arguments of `weir ctl shard top` and `weir ctl shard rebalance`.
+//! The arguments of `weir ctl shard hot-keys` and `weir ctl shard rebalance`.
 
 use clap::Args;
 
-/// Arguments of `weir ctl shard top`.
+/// Arguments of `weir ctl shard hot-keys`.
 #[derive(Args, Clone, Debug)]
-pub struct ShardTopArgs {
+pub struct HotKeysArgs {
     /// Name of the rule
     pub name: String,
     /// The figure to rank by; time is the time until backends respond

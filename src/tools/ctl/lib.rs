@@ -74,6 +74,9 @@ pub fn run(ctl: &Ctl) -> CtlExit {
         CtlCommand::Live(LiveCommand::Top { list, .. }) if *list == TopList::Backend => {
             complain("`top backend` is deprecated; use `weir top` or `weir ctl status`");
         }
+        CtlCommand::Shard(ShardCommand::Top(_)) => {
+            complain("`shard top` is deprecated; use `shard hot-keys`");
+        }
         _ => {}
     }
     let operations = match &ctl.command {

@@ -390,7 +390,7 @@ fn shard(verb: &ShardCommand, file: Option<Value>) -> Result<RequestParts, Strin
         ShardCommand::Remove(named) => remove(&path(&["shards", &named.name])),
         ShardCommand::Set { name, changes } => set(&path(&["shards", name]), changes)?,
         ShardCommand::Show(named) => read(&path(&["shards", &named.name]), ResponseFormat::Object),
-        ShardCommand::Top(args) => {
+        ShardCommand::HotKeys(args) | ShardCommand::Top(args) => {
             let mut query = json!({"by": args.by, "group": args.group, "limit": args.lines});
             if args.with_secrets {
                 query["secrets"] = true.into();

@@ -80,7 +80,7 @@ fn one_of_two_hot_keys_moves_also_after_the_deciding_node_is_killed() {
     }
     let [mut first, second, third] = [0, 1, 2].map(|node| nodes.start(node, &settings));
     eventually("all nodes report", || {
-        third.ctl().json("shard top s")["scope"]["nodes"] == 3
+        third.ctl().json("shard hot-keys s")["scope"]["nodes"] == 3
     });
     let has_logged =
         |node: &Proxy, key: &str| node.stderr().contains(&format!("moved key {key:?}"));

@@ -94,7 +94,7 @@ pub(super) fn find(
     for (rule, text) in sources.node.monitor.shard_keys().attention() {
         list.add(Warning, Kind::ShardKey, text)
             .about(AttentionSubject::Shard(rule.to_string()))
-            .advise(format!("weir ctl shard top {}", quoted(&rule)));
+            .advise(format!("weir ctl shard hot-keys {}", quoted(&rule)));
     }
     for problem in sources.node.handle.name_problems() {
         list.add(Warning, Kind::Dns, problem);
