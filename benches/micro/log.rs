@@ -43,6 +43,7 @@ fn record(number: u64) -> AccessRecord {
         upstream_micros: 1200 + number,
         head_micros: 0,
         queue_micros: 0,
+        queue_reason: None,
         connect_micros: Some(0),
         handed_micros: 3_000,
         reached: Reached::End,

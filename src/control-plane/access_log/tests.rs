@@ -75,6 +75,7 @@ fn record(spans: bool) -> AccessRecord {
         upstream_micros: 1,
         head_micros: 0,
         queue_micros: 0,
+        queue_reason: None,
         connect_micros: None,
         handed_micros: 0,
         reached: Reached::End,

@@ -1,4 +1,4 @@
-//! Why a backend was selected, as in logs and traces.
+//! Why a backend was selected, and why a request has waited, as in logs and traces.
 
 use strum::{IntoStaticStr, VariantArray};
 
@@ -25,6 +25,39 @@ pub enum SelectionReason {
 }
 
 impl SelectionReason {
+    /// Returns the name used in logs.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// The reason why a request or a relayed connection waits before it is sent to a backend.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray, IntoStaticStr)]
+#[repr(u8)]
+#[strum(serialize_all = "snake_case")]
+pub enum WaitReason {
+    /// The limit of `requests_max = "auto"`.
+    AdaptiveLimit,
+    /// A fixed `requests_max` of the group or a backend.
+    RequestsMax,
+    /// `connections_max` of the group or a backend.
+    ConnectionsMax,
+    /// The capacity that a backend reports.
+    ReportedCapacity,
+    /// All backends refuse connections.
+    Restart,
+    /// The backends have yet to pass their first health check.
+    FirstChecks,
+    /// The shard key is held.
+    Hold,
+    /// The configuration has changed, and the request is authenticated again.
+    Authentication,
+    /// No limit applies, but earlier requests still wait.
+    Backlog,
+}
+
+impl WaitReason {
     /// Returns the name used in logs.
     #[must_use]
     pub fn name(self) -> &'static str {

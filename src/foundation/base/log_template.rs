@@ -66,6 +66,7 @@ values! {
     /// The version of HTTP.
     Protocol = "protocol",
     QueueMillis = "queue_ms",
+    QueueReason = "queue_reason",
     /// Why the request, the response or the connection was rejected.
     Rejection = "rejection",
     /// The first line of the request.

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use weir_balance::backends::attempt::{Attempt, AttemptGuard, BackendPermits};
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
-use weir_balance::backends::queue::InFlightGuard;
+use weir_balance::backends::queue::{InFlightGuard, Ticket};
 use weir_balance::backends::restart::hold_time;
 use weir_base::cold::unlikely;
-use weir_base::decision::SelectionReason;
+use weir_base::decision::{SelectionReason, WaitReason};
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, WorkerId};
 use weir_base::slab::Key;
@@ -27,6 +27,7 @@ use crate::transport::{Connections, ExchangeId, Roles};
 use crate::upstreams::placement::{PinnedTable, Placement};
 use crate::upstreams::reserved::Reservation;
 use crate::upstreams::sent_attempt::SentAttempt;
+use crate::upstreams::wait_end::WaitEnd;
 use crate::upstreams::{AttemptConnection, FailedAttempt, Upstreams, private};
 
 /// The attempts of a request: those in flight, and what is known from earlier ones.
@@ -43,6 +44,17 @@ pub(crate) struct ExchangeAttempts {
     suspect: Option<BackendIndex>,
     /// Set once the request has waited for a backend to accept connections.
     pause: Option<Pause>,
+}
+
+/// A request that waits for its next attempt.
+pub(crate) struct QueuedRequest {
+    /// Its place in the queue; `None` while it is being routed again.
+    pub(crate) ticket: Option<Ticket>,
+    /// The bytes to send to the backend.
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) since_micros: u64,
+    pub(crate) end: WaitEnd,
+    pub(super) reason: WaitReason,
 }
 
 /// The state of a request that has waited for a backend to accept connections.

@@ -52,6 +52,7 @@ use weir_balance::route::shard::kept::KeptKeys;
 use weir_balance::route::site::{Route, RoutePosition, Site};
 use weir_balance::table::Listener;
 use weir_base::cold::unlikely;
+use weir_base::decision::WaitReason;
 use weir_base::fault::Fault;
 use weir_base::id::{ListenerSlot, WorkerId};
 use weir_base::slab::Key;
@@ -81,7 +82,7 @@ use crate::upstreams::current_table::{CurrentTable, same_route};
 use crate::upstreams::placement::{GroupAssignment, PinnedTable, Placement, PreviousOwner};
 use crate::upstreams::stateful::{KeyWaiter, StatefulKey, StatefulKeys};
 use crate::upstreams::wait_end::WaitEnd;
-pub(super) use attempts::{ExchangeAttempts, Pause};
+pub(super) use attempts::{ExchangeAttempts, Pause, QueuedRequest};
 pub(super) use buffered_request::{BufferedFraming, BufferedRequest};
 pub(super) use compressed_body::CompressedBody;
 pub(super) use events::{
@@ -112,15 +113,6 @@ pub(super) enum Phase {
     Relaying,
     /// All of the response has been queued for the client.
     Done,
-}
-
-pub(super) struct QueuedRequest {
-    /// Its place in the queue; `None` while it is being routed again.
-    pub(super) ticket: Option<Ticket>,
-    /// The bytes to send to the backend.
-    pub(super) bytes: Vec<u8>,
-    pub(super) since_micros: u64,
-    pub(super) end: WaitEnd,
 }
 
 /// A request and its response.
@@ -423,7 +415,8 @@ impl Exchange {
         let (Phase::Queued(waiting), Some(group)) = (&self.phase, self.placement().group()) else {
             return Duration::ZERO;
         };
-        let waited = self.summary.times.queue + now_micros.saturating_sub(waiting.since_micros);
+        let waited =
+            self.summary.times.queue.micros + now_micros.saturating_sub(waiting.since_micros);
         let timeout = group.queue.limits.restart_timeout;
         timeout.saturating_sub(Duration::from_micros(waited))
     }
@@ -591,12 +584,19 @@ impl Exchange {
     }
 
     /// Enters [`Phase::Queued`]. Without a `ticket`, the request waits to be routed again.
-    pub(super) fn queue(&mut self, ticket: Option<Ticket>, end: WaitEnd, now_micros: u64) {
+    pub(super) fn queue(
+        &mut self,
+        ticket: Option<Ticket>,
+        end: WaitEnd,
+        reason: WaitReason,
+        now_micros: u64,
+    ) {
         self.phase = Phase::Queued(Box::new(QueuedRequest {
             ticket,
             bytes: Vec::new(),
             since_micros: now_micros,
             end,
+            reason,
         }));
     }
 
@@ -617,8 +617,9 @@ impl Exchange {
         placement.claim_by_address(address, priority);
         let ticket = upstreams.enter_queue(placement, self.client, Some(url), now)?;
         let end = WaitEnd::after(placement.queue_timeout(), now.micros);
+        let reason = placement.wait_reason();
         placement.forget_attempt();
-        self.queue(Some(ticket), end, now.micros);
+        self.queue(Some(ticket), end, reason, now.micros);
         Ok(())
     }
 
@@ -646,8 +647,11 @@ impl Exchange {
         self.attempts.set_pause(None);
         self.attempts.forget_planned_hedge();
         match self.waiting_mut() {
-            Some(waiting) => waiting.end = end,
-            None => self.queue(None, end, now_micros),
+            Some(waiting) => {
+                waiting.end = end;
+                waiting.reason = WaitReason::Hold;
+            }
+            None => self.queue(None, end, WaitReason::Hold, now_micros),
         }
         Ok(())
     }
@@ -676,7 +680,13 @@ impl Exchange {
     pub(super) fn end_wait(&mut self, now_micros: u64) -> Option<Box<QueuedRequest>> {
         match std::mem::replace(&mut self.phase, Phase::Awaiting) {
             Phase::Queued(waiting) => {
-                self.summary.times.queue += now_micros.saturating_sub(waiting.since_micros);
+                let micros = now_micros.saturating_sub(waiting.since_micros);
+                // A restart can also begin while the request waits for something else.
+                let reason = match self.attempts.pause() {
+                    Some(_) => WaitReason::Restart,
+                    None => waiting.reason,
+                };
+                self.summary.times.queue.add(micros, reason);
                 Some(waiting)
             }
             phase => {

@@ -4,6 +4,8 @@ use weir_base::fault::Fault;
 use weir_http::RejectionReason;
 use weir_telemetry::outcome::Outcome;
 
+use crate::upstreams::wait_total::WaitTotal;
+
 /// The result of an exchange so far.
 #[derive(Default)]
 pub(crate) struct ExchangeSummary {
@@ -37,8 +39,8 @@ pub(crate) struct Times {
     pub(crate) started: u64,
     /// From its first byte to the end of its head.
     pub(crate) head: u64,
-    /// Time spent waiting for capacity at a backend.
-    pub(crate) queue: u64,
+    /// Time spent waiting to be sent to a backend.
+    pub(crate) queue: WaitTotal,
     /// The arrival time of the latest part of the body; 0 if the whole body came with the head.
     pub(crate) uploaded: u64,
     /// The arrival time of the response head; 0 until it has arrived.

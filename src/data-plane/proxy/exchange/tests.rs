@@ -119,6 +119,7 @@ pub(super) fn queued(mut exchange: Exchange) -> Exchange {
         bytes: b"GET".to_vec(),
         since_micros: 100,
         end: WaitEnd::after(Duration::ZERO, 100),
+        reason: WaitReason::RequestsMax,
     }));
     exchange
 }
@@ -469,7 +470,7 @@ fn waiting_time_adds_up_and_the_bytes_are_returned_once() {
     let mut exchange = queued(sent(PLAIN));
     assert_eq!(exchange.end_wait(150).unwrap().bytes, b"GET");
     assert!(exchange.end_wait(999).is_none());
-    assert_eq!(exchange.summary.times.queue, 50);
+    assert_eq!(exchange.summary.times.queue.micros, 50);
     assert!(exchange.is_awaiting());
 }
 

@@ -264,7 +264,9 @@ impl Journal {
         }
         let times = exchange.summary().times;
         let connect = connect_micros(exchange).unwrap_or(0);
-        self.stats.phases.record(times.head, times.queue, connect);
+        self.stats
+            .phases
+            .record(times.head, times.queue.micros, connect);
         if self.is_reportable(exchange.log().readers) {
             let (client, tls) = client();
             if let Some(client) = exchange.info().named_client.or(client) {
@@ -381,7 +383,8 @@ fn record_of_exchange(
         duration_micros,
         upstream_micros: upstream_micros(exchange, now.micros),
         head_micros: exchange.summary().times.head,
-        queue_micros: exchange.summary().times.queue,
+        queue_micros: exchange.summary().times.queue.micros,
+        queue_reason: exchange.summary().times.queue.reason,
         connect_micros: connect_micros(exchange),
         handed_micros: sent.saturating_sub(exchange.summary().times.started),
         reached: reached(exchange),
@@ -399,7 +402,7 @@ fn record_of_exchange(
 fn reached(exchange: &Exchange) -> Reached {
     match (exchange.summary().fault, exchange.placement().backend()) {
         (None, _) => Reached::End,
-        (Some(_), None) if exchange.summary().times.queue > 0 => Reached::Queue,
+        (Some(_), None) if exchange.summary().times.queue.micros > 0 => Reached::Queue,
         (Some(_), None) if exchange.log().label.is_unreadable() => Reached::Head,
         (Some(_), None) => Reached::Route,
         (Some(_), Some(_)) if connect_micros(exchange).is_none() => Reached::Connect,
@@ -445,6 +448,7 @@ pub(super) fn record_of_connection(
         upstream_micros: 0,
         head_micros: 0,
         queue_micros: 0,
+        queue_reason: None,
         connect_micros: None,
         handed_micros: 0,
         reached: Reached::Head,

@@ -81,7 +81,7 @@ fn record_connection<D: Driver>(
         return;
     }
     let side = cx.conns.relay_side(relay.client);
-    let queue_micros = side.map_or(0, |side| side.queue_micros);
+    let queue = side.map(|side| side.queue).unwrap_or_default();
     let placement = &relay.placement;
     let backend = placement.backend().map(|backend| backend.slot);
     let attempt = placement.attempt();
@@ -95,11 +95,12 @@ fn record_connection<D: Driver>(
         bytes_received,
         bytes_sent,
         body_bytes_sent: bytes_sent,
-        queue_micros,
+        queue_micros: queue.micros,
+        queue_reason: queue.reason,
         connect_micros,
         reached: match (fault, backend, connect_micros) {
             (None, ..) => Reached::End,
-            (Some(_), None, _) if queue_micros > 0 => Reached::Queue,
+            (Some(_), None, _) if queue.micros > 0 => Reached::Queue,
             (Some(_), None, _) => Reached::Head,
             (Some(_), Some(_), None) => Reached::Connect,
             (Some(_), Some(_), Some(_)) => Reached::Body,

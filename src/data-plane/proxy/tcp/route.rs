@@ -24,6 +24,7 @@ use weir_balance::route::site::{RoutePosition, Site};
 use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
 use weir_balance::table::{Listener, Protocol};
 use weir_base::cold::unlikely;
+use weir_base::decision::WaitReason;
 use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ListenerSlot, ShardIndex};
 use weir_base::slab::Key;
@@ -51,6 +52,7 @@ pub(crate) struct QueuedRelay {
     pub(crate) first: SendQueue,
     since_micros: u64,
     end: WaitEnd,
+    reason: WaitReason,
     name: Option<Box<ConnectionName>>,
 }
 
@@ -380,7 +382,7 @@ impl Relay {
             .micros
             .saturating_sub(waited.since_micros);
         if let Some(side) = cx.conns.relay_side(self.client) {
-            side.queue_micros += micros;
+            side.queue.add(micros, waited.reason);
         }
         Some(waited)
     }
@@ -489,11 +491,16 @@ impl Relay {
             cx.conns.pause_reading(self.client);
         }
         let name = self.replace_name(None);
+        let reason = match ticket {
+            Some(_) => self.placement.wait_reason(),
+            None => WaitReason::Hold,
+        };
         self.origin = Origin::Queued(Box::new(QueuedRelay {
             ticket,
             first,
             since_micros: now.micros,
             end,
+            reason,
             name,
         }));
         cx.conns

@@ -2,6 +2,7 @@
 
 use super::RelayId;
 use crate::transport::pooling::HeldPermits;
+use crate::upstreams::wait_total::WaitTotal;
 
 pub(crate) struct RelaySide {
     pub(crate) relay: RelayId,
@@ -12,7 +13,7 @@ pub(crate) struct RelaySide {
     /// Bytes received from this side.
     pub(super) bytes: u64,
     /// Time that the client has waited for capacity at a backend. A side has room to spare for it.
-    pub(super) queue_micros: u64,
+    pub(super) queue: WaitTotal,
     /// The permits that the connection to the backend holds.
     _permits: HeldPermits,
 }
@@ -24,7 +25,7 @@ impl RelaySide {
             is_client: true,
             run_bytes: 0,
             bytes: 0,
-            queue_micros: 0,
+            queue: WaitTotal::default(),
             _permits: None,
         }
     }
@@ -35,7 +36,7 @@ impl RelaySide {
             is_client: false,
             run_bytes: 0,
             bytes: 0,
-            queue_micros: 0,
+            queue: WaitTotal::default(),
             _permits: permits,
         }
     }

@@ -89,5 +89,6 @@ mod traffic;
 mod trials;
 mod turns;
 mod udp;
-pub(crate) mod work;
+pub(crate) mod wait_reasons;
+mod work;
 mod world;

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rtrb::RingBuffer;
 use weir_balance::backends::attempt::HealthReport;
 use weir_balance::failure::FailedRequests;
 use weir_balance::table::{Group, Table};
@@ -25,6 +26,8 @@ use weir_runtime::driver::IoKind;
 use weir_runtime::executor::EventLoop;
 use weir_runtime::kick::Kick;
 use weir_runtime::process::resource_usage::ResourceSampler;
+use weir_telemetry::access_log::AccessLogSender;
+use weir_telemetry::access_log::frame::RecordReader;
 use weir_telemetry::stats::{ListenerStats, WorkerStats};
 use weir_tls::SharedTls;
 
@@ -72,6 +75,24 @@ impl World {
 
     /// Creates a world with `count` workers and this space for buffered bodies.
     pub(super) fn with_space(count: usize, seed: u64, rule: Rule, space: &BufferConfig) -> World {
+        World::build(count, seed, rule, space, None)
+    }
+
+    /// Creates a world with one worker, and returns the reader of its access log.
+    pub(super) fn with_log() -> (World, RecordReader) {
+        let (producer, consumer) = RingBuffer::new(1 << 16);
+        let log = AccessLogSender::new(producer, Some(1));
+        let world = World::build(1, 1, Rule::FAIR, &BufferConfig::default(), Some(log));
+        (world, RecordReader::new(consumer))
+    }
+
+    fn build(
+        count: usize,
+        seed: u64,
+        rule: Rule,
+        space: &BufferConfig,
+        mut log: Option<AccessLogSender>,
+    ) -> World {
         let (to_disk, requests) = std::sync::mpsc::channel();
         let buffer_space = Arc::new(BufferSpace::new(space, to_disk));
         let stats: Vec<Arc<WorkerStats>> = (0..count).map(|_| Arc::default()).collect();
@@ -93,7 +114,7 @@ impl World {
                 cpu: None,
                 link: worker,
                 dump_responder,
-                access_log: None,
+                access_log: log.take(),
                 traces: None,
                 io: IoKind::IoUring,
                 busy_poll: None,

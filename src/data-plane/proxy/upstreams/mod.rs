@@ -24,6 +24,7 @@ pub(crate) mod sent_attempt;
 pub mod shared_pool;
 pub(super) mod stateful;
 pub(crate) mod wait_end;
+pub(crate) mod wait_total;
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};

@@ -16,12 +16,13 @@ use weir_balance::backends::queue::{
     InFlightGuard, SubqueueId, Ticket, TicketRequest, Waiter, WaiterNeeds, Wakeups,
 };
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
+use weir_balance::backends::wait_reason;
 use weir_balance::route::shard::chain::PreviousGroup;
 use weir_balance::route::shard::kept::KeptKeys;
 use weir_balance::route::site::RouteLimits;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::cold::unlikely;
-use weir_base::decision::SelectionReason;
+use weir_base::decision::{SelectionReason, WaitReason};
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
@@ -758,6 +759,14 @@ impl Placement {
                 backend: self.attempts.awaited_backend(group, &self.affinity),
                 is_throttled: group.throttles(self.attempts.profile()),
             })
+    }
+
+    /// Returns why it has entered the queue of its group.
+    pub(crate) fn wait_reason(&self) -> WaitReason {
+        self.group().map_or(WaitReason::Backlog, |group| {
+            let awaited = self.attempts.awaited_backend(group, &self.affinity);
+            wait_reason::find(group, self.attempts.profile(), awaited)
+        })
     }
 
     /// Reports whether it has a connection to a backend that `failover` no longer uses.

@@ -23,7 +23,7 @@ use crate::access_log::{AccessRecord, escape, httplog, template};
 use crate::outcome::OutcomeKind;
 
 /// Maximum length of a line without names and strings: keys, numbers, times, and an address.
-const FIXED_BYTES_MAX: usize = 832;
+const FIXED_BYTES_MAX: usize = 912;
 
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -149,6 +149,11 @@ impl LineWriter {
         json_number(out, b",\"bytes_sent\":", record.bytes_sent);
         out.put(b",\"duration_ms\":");
         millis(out, record.duration_micros);
+        if let Some(reason) = record.queue_reason {
+            out.put(b",\"queue_ms\":");
+            millis(out, record.queue_micros);
+            json_text(out, b",\"queue_reason\":\"", reason.name().as_bytes());
+        }
         if let Some(backend) = record.backend {
             out.put(b",\"upstream_ms\":");
             millis(out, record.upstream_micros);

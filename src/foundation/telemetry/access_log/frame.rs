@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use rtrb::Consumer;
 use strum::VariantArray;
-use weir_base::decision::SelectionReason;
+use weir_base::decision::{SelectionReason, WaitReason};
 use weir_base::fault::Fault;
 use weir_base::http_version::Version;
 use weir_base::id::{BackendSlot, ListenerSlot, RouteSerial};
@@ -19,7 +19,7 @@ use crate::access_log::{AccessRecord, Reached, Readers, SiteLog, Stickiness};
 use crate::outcome::OutcomeKind;
 
 /// Length of the header, which contains the numbers of a record.
-pub(crate) const HEADER_BYTES: usize = 136;
+pub(crate) const HEADER_BYTES: usize = 137;
 
 const _: () = assert!(LOG_TEXT_BYTES_MAX <= u16::MAX as usize);
 
@@ -27,6 +27,7 @@ const NO_BACKEND: u32 = u32::MAX;
 const NO_FAULT: u8 = u8::MAX;
 const NO_SUITE: u8 = u8::MAX;
 const NO_TIME: u64 = u64::MAX;
+const NO_WAIT: u8 = u8::MAX;
 const SHARED_LOG: u32 = u32::MAX;
 const FLAG_HTTP10: u8 = 1;
 const FLAG_IPV6: u8 = 2;
@@ -173,6 +174,7 @@ pub(super) fn encode_header(
         SiteLog::Shared | SiteLog::Off => SHARED_LOG,
     };
     out[132..136].copy_from_slice(&log.to_le_bytes());
+    out[136] = record.queue_reason.map_or(NO_WAIT, |reason| reason as u8);
 }
 
 #[inline]
@@ -232,6 +234,7 @@ fn decode(bytes: &[u8]) -> Option<(AccessRecord, RecordStrings<'_>)> {
         request_number: u64::from_le_bytes(array(h, 96)),
         head_micros: u64::from_le_bytes(array(h, 104)),
         queue_micros: u64::from_le_bytes(array(h, 112)),
+        queue_reason: WaitReason::VARIANTS.get(usize::from(h[136])).copied(),
         connect_micros: (connect != NO_TIME).then_some(connect),
         handed_micros: u64::from(u32::from_le_bytes(array(h, 128))),
         reached: *Reached::VARIANTS.get(usize::from(h[19]))?,

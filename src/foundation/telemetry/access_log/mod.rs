@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use parking_lot::Mutex;
 use rtrb::Producer;
 use strum::VariantArray;
-use weir_base::decision::SelectionReason;
+use weir_base::decision::{SelectionReason, WaitReason};
 use weir_base::fault::Fault;
 use weir_base::hex;
 use weir_base::http_version::Version;
@@ -71,6 +71,8 @@ pub struct AccessRecord {
     pub head_micros: u64,
     /// Time in the queue for a backend.
     pub queue_micros: u64,
+    /// The main reason for that time; `None` if the request has not waited.
+    pub queue_reason: Option<WaitReason>,
     /// Time from dispatch until the request had a connection; `None` if it never had one.
     pub connect_micros: Option<u64>,
     /// Time from the first byte of the request to its dispatch to the last backend.

@@ -114,6 +114,7 @@ fn text_value(
         LogValue::Listener => names.listener(record.listener),
         LogValue::Method => Some(strings.method),
         LogValue::Protocol => Some(record.protocol().as_bytes()),
+        LogValue::QueueReason => record.queue_reason.map(|reason| reason.name().as_bytes()),
         LogValue::Rejection => Some(strings.rejection),
         LogValue::Route => Some(strings.route),
         LogValue::Shard => Some(strings.shard),

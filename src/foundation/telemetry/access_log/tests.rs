@@ -119,6 +119,11 @@ fn json_line_has_every_field_that_has_a_value() {
         request_id: b"of-a-proxy",
         ..STRINGS
     };
+    let mut waited = record();
+    waited.queue_reason = Some(WaitReason::RequestsMax);
+    let logged = line(LineFormat::Json, &waited, &STRINGS);
+    let wait = r#","queue_ms":2.000,"queue_reason":"requests_max","#;
+    assert!(logged.contains(wait), "{logged}");
     let mut sticky = record();
     sticky.reason = SelectionReason::Sticky;
     let logged = line(LineFormat::Json, &sticky, &named);
@@ -348,6 +353,7 @@ proptest! {
                 fault: Fault::VARIANTS.get((e % 21) as usize).copied(),
                 outcome: OutcomeKind::VARIANTS[(a % 7) as usize],
                 connect_micros: (a % 3 > 0).then_some(b / 2),
+                queue_reason: WaitReason::VARIANTS.get((a % 12) as usize).copied(),
                 reached: Reached::VARIANTS[(c % 7) as usize],
                 tls: TlsSuite::at((b % 16) as u8),
                 reason: SelectionReason::VARIANTS[(f % 6) as usize],

@@ -24,3 +24,4 @@ pub mod source_addresses;
 pub mod sticky;
 #[cfg(test)]
 mod tests;
+pub mod wait_reason;

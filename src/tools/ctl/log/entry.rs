@@ -45,6 +45,9 @@ pub(super) struct LogEntry<'l> {
     rejection: Cow<'l, str>,
     #[serde(borrow)]
     request_id: Cow<'l, str>,
+    #[serde(borrow)]
+    queue_reason: Cow<'l, str>,
+    queue_ms: f64,
     pub(super) status: u16,
     pub(super) duration_ms: Option<f64>,
     pub(super) bytes_received: u64,
@@ -343,7 +346,11 @@ impl LogEntry<'_> {
             0 => String::new(),
             count => format!("retries {count}"),
         };
-        let notes: Vec<&str> = [&*self.fault, &*self.rejection, &*retries]
+        let wait = match &*self.queue_reason {
+            "" => String::new(),
+            reason => format!("waited {:.1} ms for {reason}", self.queue_ms),
+        };
+        let notes: Vec<&str> = [&*self.fault, &*self.rejection, &*retries, &*wait]
             .into_iter()
             .filter(|note| !note.is_empty())
             .collect();

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weir_balance::backends::availability::ClientMark;
+use weir_base::decision::WaitReason;
 use weir_http::{Body, BodyFraming, BodyLimits, Framing};
 
 use super::*;
@@ -261,7 +262,7 @@ fn paused(mut exchange: Exchange) -> Exchange {
 }
 
 fn suspended(mut exchange: Exchange) -> Exchange {
-    exchange.queue(None, WaitEnd::after(Duration::MAX, 0), 0);
+    exchange.queue(None, WaitEnd::after(Duration::MAX, 0), WaitReason::Hold, 0);
     exchange
 }
 

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use weir_balance::route::shard::key::RequestView;
 use weir_balance::rules::RuleError;
+use weir_base::decision::WaitReason;
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
 use weir_http::{Body, BodyFraming, BodyLimits, FieldStorage, Framing, NoHead};
@@ -84,7 +85,9 @@ pub(crate) fn supersedes<D>(cx: &WorkerContext<D>, exchange: &Exchange, epoch: E
 
 /// Makes a request wait outside any queue, until it has been routed again.
 pub(crate) fn suspend(exchange: &mut Exchange, now_micros: u64) {
-    exchange.queue(None, WaitEnd::after(Duration::MAX, now_micros), now_micros);
+    let end = WaitEnd::after(Duration::MAX, now_micros);
+    // Nothing else takes any time in this state.
+    exchange.queue(None, end, WaitReason::Authentication, now_micros);
 }
 
 /// Routes a request by the latest table, unless it no longer waits. This may end its wait.

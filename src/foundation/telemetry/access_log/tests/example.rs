@@ -26,6 +26,7 @@ pub(crate) fn record() -> AccessRecord {
         upstream_micros: 11_999,
         head_micros: 1_000,
         queue_micros: 2_000,
+        queue_reason: None,
         connect_micros: Some(3_000),
         handed_micros: 3_000,
         reached: Reached::End,

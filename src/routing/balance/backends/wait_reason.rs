@@ -1,0 +1,97 @@
+//! Why a request enters the queue of its group, for the access log.
+//!
+//! A request also waits behind others while a slot is free for a moment, so no limit need be
+//! reached. The reason is therefore the limit that has the fewest free slots.
+
+use weir_base::decision::WaitReason;
+use weir_base::id::BackendSlot;
+
+use super::judgement::RequestProfile;
+use super::limit::{LimitCounter, Limited};
+use crate::table::{Backend, Group};
+
+/// The unused part of a limit.
+#[derive(Clone, Copy)]
+struct FreeSlots {
+    count: u32,
+    limit: WaitReason,
+}
+
+/// Returns why a request has to wait. `awaited` is its backend, if no other will do.
+#[cold]
+#[must_use]
+pub fn find(
+    group: &Group,
+    profile: Option<RequestProfile>,
+    awaited: Option<BackendSlot>,
+) -> WaitReason {
+    if group.standing.awaits_checks() {
+        return WaitReason::FirstChecks;
+    }
+    if group.throttles(profile) {
+        return WaitReason::AdaptiveLimit;
+    }
+    let at_backends = match awaited {
+        Some(slot) => {
+            let own = group.backends.iter().find(|backend| backend.slot == slot);
+            own.map(FreeSlots::at_backend)
+        }
+        None => {
+            let each = group.backends_in_use().map(FreeSlots::at_backend);
+            each.max_by_key(|free| free.count)
+        }
+    };
+    let breaker = &group.breaker;
+    FreeSlots::new(&breaker.gate, Limited::Requests, breaker.requests_max())
+        .or_fewer(at_backends.unwrap_or(FreeSlots::UNLIMITED))
+        .or_fewer(FreeSlots::new(
+            &breaker.gate,
+            Limited::Connections,
+            breaker.connections_max(),
+        ))
+        .limit
+}
+
+impl FreeSlots {
+    const UNLIMITED: FreeSlots = FreeSlots {
+        count: u32::MAX,
+        limit: WaitReason::Backlog,
+    };
+
+    fn new(gate: &LimitCounter, what: Limited, max: Option<u32>) -> FreeSlots {
+        let Some(max) = max else {
+            return FreeSlots::UNLIMITED;
+        };
+        FreeSlots {
+            count: max.min(gate.part(what)).saturating_sub(gate.taken(what)),
+            limit: if what == Limited::Connections {
+                WaitReason::ConnectionsMax
+            } else {
+                WaitReason::RequestsMax
+            },
+        }
+    }
+
+    fn at_backend(backend: &Backend) -> FreeSlots {
+        let requests_max = backend.requests_max(backend.standing.word());
+        let mut requests = FreeSlots::new(&backend.gate, Limited::Requests, requests_max);
+        if requests_max != backend.requests_max {
+            requests.limit = WaitReason::ReportedCapacity;
+        }
+        requests.or_fewer(FreeSlots::new(
+            &backend.gate,
+            Limited::Connections,
+            backend.connections_max,
+        ))
+    }
+
+    /// Prefers `self` if both have as many. Callers put requests first, because idle connections
+    /// count as taken.
+    fn or_fewer(self, other: FreeSlots) -> FreeSlots {
+        if other.count < self.count {
+            other
+        } else {
+            self
+        }
+    }
+}
