@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
-use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding, LeavingMark};
+use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::judgement::{GroupHistory, Norms};
 use weir_balance::backends::limit::QueueLimit;
@@ -23,7 +23,10 @@ use weir_balance::backends::queue::claim::Fairness;
 use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::shard::key::Plain;
-use weir_balance::table::{Backend, BackendState, Group, GroupTimeouts, OnDown, Reuse, Tier};
+use weir_balance::table::{
+    Backend, BackendChecks, BackendState, BackendWithdrawal, FixedLimits, Group, GroupTimeouts,
+    OnDown, Reuse, Tier,
+};
 use weir_base::drain::DrainTerms;
 use weir_base::id::{BackendSlot, GroupIndex, GroupSlot, WorkerId};
 use weir_config::{HostPattern, PolicyKind, Queue};
@@ -98,20 +101,15 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
             identity: hash_key(0, &index.to_le_bytes()),
             weight: 1 + (mixed % 4) as u16,
             tier: Tier::REGULAR,
-            state: BackendState::Ready,
-            leaving: LeavingMark::default(),
-            drain: DrainTerms::default(),
+            withdrawal: BackendWithdrawal::new(BackendState::Ready, DrainTerms::default()),
             labels: Vec::new(),
-            agent_port: None,
+            checks: BackendChecks::default(),
             tls: None,
-            connections_max: None,
-            requests_max: None,
+            limits: FixedLimits::default(),
             stats: stats.clone(),
             load: load_of(&mut board, index, mixed),
             shared_by: Box::default(),
-            gate: Arc::default(),
             standing: standings.claim(index),
-            check_tls: None,
         }
     };
     let backends: Vec<Backend> = (0..backends).map(&mut backend).collect();

@@ -17,7 +17,7 @@ pub(crate) fn limits(table: &Table) -> impl Iterator<Item = &ClientRate> {
                 .filter_map(|route| route.access.as_deref());
             site.access.as_deref().into_iter().chain(of_routes)
         });
-        listener.access.iter().chain(of_sites)
+        listener.clients.access.iter().chain(of_sites)
     });
     rules.flat_map(|rules| rules.rates())
 }

@@ -6,12 +6,13 @@
 //! change per request (in-flight, counters) or with health are reached through the `load`, `gate`,
 //! `standing` and `stats` handles, which belong to stable slots and outlive any table.
 
+mod listener;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::address::Address;
-use weir_base::cold::unlikely;
 use weir_base::drain::DrainTerms;
 use weir_base::epoch::Epoch;
 use weir_base::id::{
@@ -19,23 +20,21 @@ use weir_base::id::{
 };
 use weir_base::time::ticks::Timeout;
 use weir_config::ObjectList;
-use weir_config::{
-    Authentication, GroupConfig, GroupHttp2, IdentityHeaders, ListenerConfig, Outlier, Overload,
-    Priority, Retry, SiteConfig,
-};
 pub use weir_config::{
     BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
     ProxyProtocol, RouteAction,
 };
+use weir_config::{GroupConfig, GroupHttp2, IdentityHeaders, Outlier, Overload, Retry};
 pub use weir_config::{OnDown, Reuse};
 use weir_hashing::hash_key;
-use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker};
-use weir_tls::{Challenges, ClientTls, ServerTls, VerifiedName};
+use weir_telemetry::stats::{BackendStats, PerWorker};
+use weir_tls::{ClientTls, VerifiedName};
 use weir_trial::LiveTrial;
 
-use crate::admission::access::{AccessRules, ClientConnections, ClientRate, DeniedBy};
+pub use self::listener::{
+    Listener, ListenerClients, ListenerFallback, ListenerFeatures, OwnPaths, SiteIndex,
+};
 use crate::admission::client_limits::ClientLimits;
-use crate::admission::network_set::NetworkSet;
 use crate::backends::auto_limit::AutoLimit;
 use crate::backends::availability::{
     Availability, AvailabilityBits, BackendAvailability, GroupStanding, LeavingMark,
@@ -49,19 +48,11 @@ use crate::backends::policy::Policy;
 pub use crate::backends::policy::Tier;
 use crate::backends::prefix::GroupPrefixes;
 use crate::backends::retry_budget::RetryAllowance;
-use crate::backends::sticky::Sticky;
-use crate::route::handshake::{TlsBySite, WithheldHosts};
-use crate::route::hosts::HostMap;
-use crate::route::matcher::Destination;
-use crate::route::path_guard::PathGuard;
+use crate::backends::sticky::{SessionGroups, Sticky};
 use crate::route::shard::ShardRule;
+use crate::route::shard::chain::{ShardChain, ShardRoute, Unread};
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
-use crate::route::site::{Route, RouteAccount, RoutePosition, Site};
-use crate::route::successors::SiteNames;
-use crate::route::trial::ListenerTrial;
 use crate::rules::MessageRules;
-use crate::rules::path::PathChange;
-use crate::rules::redirect::HttpsRedirects;
 
 /// The routing table of one epoch; empty by default.
 #[derive(Default)]
@@ -72,8 +63,7 @@ pub struct Table {
     /// Groups by [`GroupIndex`]: those of the configuration in its order, then subsets of them.
     /// The position of a removed group may be vacant.
     pub groups: ObjectList<Group>,
-    /// One group for each way of marking session ids, up to a limit.
-    pub session_groups: Vec<Arc<Group>>,
+    pub session_groups: SessionGroups,
     /// Shard rules by [`ShardIndex`].
     pub shards: Vec<Arc<ShardRule>>,
     /// The last epoch that may have routed further requests to a stateful rule.
@@ -101,7 +91,7 @@ impl Table {
     pub fn apply_configured_states(&self) {
         for backend in self.groups.iter().flat_map(|group| &group.backends) {
             backend.standing.set(Availability {
-                state: backend.state,
+                state: backend.withdrawal.state,
                 ..backend.standing.get()
             });
         }
@@ -139,278 +129,26 @@ impl Table {
     pub fn shard(&self, index: ShardIndex) -> &ShardRule {
         &self.shards[index.index()]
     }
-}
 
-/// One listening address, and how its connections and requests are handled.
-pub struct Listener {
-    /// Stable slot.
-    pub slot: ListenerSlot,
-    /// The address of its sockets, one of those in its configuration.
-    pub address: Address,
-    pub config: Arc<ListenerConfig>,
-    /// The sites that it serves, in no particular order.
-    pub sites: ObjectList<Site>,
-    /// Finds the site of a request.
-    pub hosts: HostMap,
-    /// Finds a site by its name.
-    pub site_names: SiteNames,
-    /// The hosts for which its sites may only redirect; `None` if there are none.
-    pub withheld_hosts: Option<WithheldHosts>,
-    /// The settings for requests that belong to no site.
-    pub site_defaults: Arc<SiteConfig>,
-    /// The destination to which a tcp listener relays the connections that belong to no site.
-    pub relay_to: Option<Destination>,
-    /// The clients that may use the listener.
-    pub access: Option<AccessRules>,
-    /// The identity headers of all its sites. No client's copy counts in a request without a site.
-    pub identity_headers: IdentityHeaders,
-    /// True if the listener or one of its sites has access rules or authentication.
-    pub has_access_rules: bool,
-    /// The sites that have a version on trial; `None` if none has.
-    pub trial: Option<ListenerTrial>,
-    /// True with access rules or a trial, so that a request tests for both at once.
-    pub looks_at_clients: bool,
-    /// True if one of its sites has rules for messages.
-    pub has_rules: bool,
-    /// The limit on the open connections of each client.
-    pub client_connections: Option<ClientConnections>,
-    /// The counters of requests that belong to no site.
-    pub rest_account: RouteAccount,
-    /// The permits for connections from clients.
-    pub gate: Arc<LimitCounter>,
-    /// TLS with the clients, if weir terminates it.
-    pub tls: Option<ServerTls>,
-    /// Which requests are redirected to https; `None` with TLS, or if no site has such a redirect.
-    pub https_redirects: Option<HttpsRedirects>,
-    /// The TLS of the sites; `None` if it is that of the listener for all of them.
-    pub tls_by_site: Option<TlsBySite>,
-    /// The paths to which weir itself responds, if there are any.
-    pub own_paths: Option<OwnPaths>,
-    /// The value of the Alt-Svc header of its responses.
-    pub alt_svc: Option<Box<str>>,
-    /// The peers whose connections must begin with a PROXY header.
-    pub proxy_protocol_from: NetworkSet,
-    /// The proxies whose forwarding headers and request ids are kept and extended.
-    pub trusted_proxies: NetworkSet,
-    /// Counters by worker.
-    pub stats: PerWorker<ListenerStats>,
-}
-
-/// The paths to which weir itself responds, whatever the routes are.
-pub struct OwnPaths {
-    /// `monitor_path`.
-    monitor: Option<String>,
-    challenges: Arc<Challenges>,
-}
-
-impl OwnPaths {
-    /// Returns the paths of a listener, if there are any. Listeners with TLS respond to ACME
-    /// challenges too, because CAs follow redirects (RFC 8555, section 8.3).
-    #[must_use]
-    pub fn for_listener(
-        listener: &ListenerConfig,
-        challenges: &Arc<Challenges>,
-    ) -> Option<OwnPaths> {
-        let own = OwnPaths {
-            monitor: listener.monitor_path.clone(),
-            challenges: Arc::clone(challenges),
-        };
-        (own.monitor.is_some() || !own.challenges.is_empty()).then_some(own)
-    }
-
-    fn contain(&self, path: &[u8]) -> bool {
-        let monitor = self.monitor.as_ref();
-        monitor.is_some_and(|monitor| monitor.as_bytes() == path) || self.response(path).is_some()
-    }
-
-    /// Returns the response to the challenge of an ACME CA.
-    #[must_use]
-    pub fn response(&self, path: &[u8]) -> Option<&str> {
-        self.challenges.response(path)
-    }
-}
-
-impl Listener {
-    /// Takes a permit for a connection.
+    /// Follows shard rules, beginning with `first`, to the group of a request. `now` is the time
+    /// since 1970.
     ///
     /// # Errors
-    /// If the limit is reached.
-    pub fn take_connection(&self) -> Result<Permit, LimitReached> {
-        self.gate
-            .take(Limited::Connections, self.config.connections_max)
-    }
-
-    /// Returns the route of a request; `None` if no site has its host. Requests for `own_paths`
-    /// have no route either; weir itself responds.
-    #[inline(always)]
-    #[must_use]
-    pub fn choose<R: RequestView>(&self, request: &R) -> Option<RoutePosition> {
-        let site = self.hosts.find_site(request.host())?;
-        self.choose_in(site, request)
-    }
-
-    /// Returns the route of a request in the site at this position; `None` if its host is withheld
-    /// from that site.
-    #[inline(always)]
-    #[must_use]
-    pub fn choose_in<R: RequestView>(&self, site: u32, request: &R) -> Option<RoutePosition> {
-        let found = &self.sites[site as usize];
-        let to_https = unlikely(self.https_redirects.as_ref())
-            .filter(|redirects| redirects.apply_to(request))
-            .and(found.to_https);
-        let route = to_https.unwrap_or_else(|| found.choose(request));
-        let is_withheld =
-            self.withholds(request.host()) && found.routes[route as usize].redirect.is_none();
-        (!is_withheld).then_some(RoutePosition { site, route })
-    }
-
-    /// Reports whether a host belongs to a protected site that this listener does not serve.
-    #[inline(always)]
-    #[must_use]
-    pub fn withholds(&self, host: &[u8]) -> bool {
-        unlikely(self.withheld_hosts.as_ref()).is_some_and(|hosts| hosts.contain(host))
-    }
-
-    /// Reports whether weir itself responds to this path.
-    #[inline(always)]
-    #[must_use]
-    pub fn owns_path(&self, path: &[u8]) -> bool {
-        unlikely(self.own_paths.as_ref()).is_some_and(|own| own.contain(path))
-    }
-
+    /// If a key is in bytes that must be read first.
     #[inline]
-    #[must_use]
-    pub fn site(&self, at: RoutePosition) -> &Site {
-        &self.sites[at.site as usize]
-    }
-
-    #[inline]
-    #[must_use]
-    pub fn route(&self, at: RoutePosition) -> &Route {
-        &self.site(at).routes[at.route as usize]
-    }
-
-    /// Returns the headers that the client of a request with this route cannot set.
-    #[must_use]
-    pub fn identity_headers_at(&self, at: Option<RoutePosition>) -> &IdentityHeaders {
-        at.map_or(&self.identity_headers, |at| &self.site(at).identity_headers)
-    }
-
-    /// Returns the maximum size of the body of a request.
-    #[inline]
-    #[must_use]
-    pub fn body_bytes_max(&self, at: Option<RoutePosition>) -> u64 {
-        match at {
-            Some(at) => self.route(at).body_bytes_max,
-            None => self.site_defaults.limits.body_bytes_max(),
-        }
-    }
-
-    /// Returns the longest pause in the body of a message, on the side of the client.
-    #[inline]
-    #[must_use]
-    pub fn body_timeout(&self, at: Option<RoutePosition>) -> Timeout {
-        match at {
-            Some(at) => self.route(at).body_timeout,
-            None => self.site_defaults.timeouts.body,
-        }
-    }
-
-    /// Returns the priority of a route in the queue of its group.
-    #[must_use]
-    pub fn priority(&self, at: Option<RoutePosition>) -> Priority {
-        at.map_or(self.site_defaults.priority, |at| self.route(at).priority)
-    }
-
-    /// Returns the pages for the errors of a route.
-    #[must_use]
-    pub fn error_pages(&self, at: Option<RoutePosition>) -> &[ErrorPage] {
-        let Some(at) = at else {
-            return &self.site_defaults.error_pages;
-        };
-        let site = &self.site(at).config;
-        // The last routes are not in the configuration: they have the requests that match no other.
-        let route = site.routes.get(at.route as usize);
-        route
-            .map(|route| &route.error_pages[..])
-            .filter(|pages| !pages.is_empty())
-            .unwrap_or(&site.error_pages)
-    }
-
-    /// Reports whether a request to this group is rejected, because the replacements of its path
-    /// would make a `..` segment or take too much work.
-    #[inline]
-    #[must_use]
-    pub fn rejects_new_path(&self, at: RoutePosition, group: &Group, target: &[u8]) -> bool {
-        let site = self.site(at);
-        if !unlikely(site.path_guard != PathGuard::Off) {
-            return false;
-        }
-        let levels = [&site.rules, &self.route(at).rules, &group.rules];
-        let changes = levels
-            .into_iter()
-            .filter_map(|rules| rules.as_ref()?.request.path());
-        PathChange::reject(changes, target)
-    }
-
-    /// Returns the access rules for the requests of a route, in their order.
-    pub fn access_rules(&self, at: Option<RoutePosition>) -> impl Iterator<Item = &AccessRules> {
-        let for_site = at.and_then(|at| self.site(at).access.as_deref());
-        let for_route = at.and_then(|at| self.route(at).access.as_deref());
-        self.access.iter().chain(for_site).chain(for_route)
-    }
-
-    /// Checks whether the client of a request may use the listener, the site and this route, and
-    /// counts the request for the rate limits that are due.
-    ///
-    /// # Errors
-    /// If the client may not use them.
-    pub fn check_access<R: RequestView>(
+    pub fn follow<R: RequestView>(
         &self,
-        table: &Table,
+        first: ShardIndex,
         request: &R,
-        at: Option<RoutePosition>,
-        now_micros: u64,
-        is_due: impl Fn(&ClientRate) -> bool,
-    ) -> Result<(), DeniedBy> {
-        self.access_rules(at).try_for_each(|rules| {
-            rules.check(request, &table.identity_headers, now_micros, &is_due)
-        })
-    }
-
-    /// Reports whether a request could evade a rate limit or a login service by the spelling of its
-    /// method or of a header. A service often has rules for methods, which weir cannot see.
-    #[must_use]
-    pub fn rejects_spelling(&self, request: &impl RequestView, at: Option<RoutePosition>) -> bool {
-        let login = at.and_then(|at| self.route(at).authentication.as_ref());
-        let asks_service =
-            login.is_some_and(|login| matches!(login.method, Authentication::Forward(_)));
-        let mut rates = self.access_rules(at).flat_map(AccessRules::rates);
-        asks_service && KeySource::Method.is_misspelled(request)
-            || rates.any(|rate| rate.is_evaded_by(request))
-    }
-
-    /// Reports whether the listener, the site and this route admit a client with this address. It
-    /// counts nothing for the rate limits.
-    #[must_use]
-    pub fn admits_address(&self, client: Option<IpAddr>, at: Option<RoutePosition>) -> bool {
-        // A connection that has already ended has no address.
-        self.access_rules(at)
-            .all(|rules| client.is_some_and(|client| rules.admits(client)))
-    }
-
-    /// Reports whether clients are checked when they connect.
-    #[must_use]
-    pub fn checks_connections(&self) -> bool {
-        let is_relay = self.config.protocol == Protocol::Tcp;
-        self.client_connections.is_some() || self.has_access_rules && is_relay
-    }
-
-    /// Returns the counters of a route.
-    #[inline]
-    #[must_use]
-    pub fn account(&self, at: Option<RoutePosition>) -> &RouteAccount {
-        at.map_or(&self.rest_account, |at| &self.route(at).account)
+        now: Duration,
+    ) -> Result<ShardRoute, Unread> {
+        let chain = ShardChain {
+            table: self,
+            first,
+            request,
+            now,
+        };
+        chain.follow()
     }
 }
 
@@ -515,7 +253,7 @@ impl Group {
     #[inline]
     #[must_use]
     pub fn limits_connections(&self, backend: &Backend) -> bool {
-        backend.connections_max.is_some() || self.breaker.connections_max().is_some()
+        backend.limits.connections_max.is_some() || self.breaker.connections_max().is_some()
     }
 
     /// Returns the hash of a key, for policies that place requests by a key.
@@ -612,24 +350,13 @@ pub struct Backend {
     /// The configured weight; a backend with 0 gets no new traffic.
     pub weight: u16,
     pub tier: Tier,
-    /// The configured state when the table was made. It may change without a new table, so requests
-    /// follow it only while `leaving` is set, and otherwise `standing`.
-    pub state: BackendState,
-    pub leaving: LeavingMark,
-    /// When the backend's drain began, and when sticky clients are moved, if configured.
-    pub drain: DrainTerms,
+    pub withdrawal: BackendWithdrawal,
     /// The labels of the backend, which rules can require.
     pub labels: Vec<Arc<str>>,
     /// TLS with the backend, if the group uses it.
     pub tls: Option<Box<BackendTls>>,
-    /// TLS of health checks, if they use other settings than requests.
-    pub check_tls: Option<Box<BackendTls>>,
-    /// The port of the backend's agent, if it differs from that of the group.
-    pub agent_port: Option<u16>,
-    /// The limit on open connections over all workers, including idle ones.
-    pub connections_max: Option<u32>,
-    /// The limit on requests in flight over all workers.
-    pub requests_max: Option<u32>,
+    pub checks: BackendChecks,
+    pub limits: FixedLimits,
     /// Counters by worker.
     pub stats: PerWorker<BackendStats>,
     /// The requests in flight at the backend, and its response times.
@@ -637,10 +364,48 @@ pub struct Backend {
     /// The loads of other groups that the backend belongs to: subsets by required labels, and the
     /// whole group.
     pub shared_by: Box<[BackendLoad]>,
-    /// The counter of the backend's hard limits.
-    pub gate: Arc<LimitCounter>,
     /// The current health of the backend on this node.
     pub standing: BackendAvailability,
+}
+
+/// Whether the configuration takes a backend out of service.
+#[derive(Clone)]
+pub struct BackendWithdrawal {
+    /// The configured state when the table was made. It may change without a new table, so requests
+    /// follow it only while `leaving` is set, and otherwise the backend's `standing`.
+    pub state: BackendState,
+    pub leaving: LeavingMark,
+    /// When the drain began, and when sticky clients are moved, if configured.
+    pub drain: DrainTerms,
+}
+
+impl BackendWithdrawal {
+    #[must_use]
+    pub fn new(state: BackendState, drain: DrainTerms) -> BackendWithdrawal {
+        BackendWithdrawal {
+            state,
+            leaving: LeavingMark::new(state),
+            drain,
+        }
+    }
+}
+
+/// The settings in which the health checks of a backend differ from its requests or its group.
+#[derive(Clone, Default)]
+pub struct BackendChecks {
+    pub tls: Option<Box<BackendTls>>,
+    pub agent_port: Option<u16>,
+}
+
+/// The configured limits of a backend, over all workers.
+#[derive(Clone, Default)]
+pub struct FixedLimits {
+    /// The limit on open connections, including idle ones.
+    pub connections_max: Option<u32>,
+    /// The limit on requests in flight.
+    pub requests_max: Option<u32>,
+    /// Counts the permits of both.
+    pub gate: Arc<LimitCounter>,
 }
 
 /// TLS with a backend.
@@ -658,7 +423,7 @@ impl Backend {
     /// must all allow it.
     #[must_use]
     pub fn is_in_rotation(&self) -> bool {
-        if self.leaving.is_set() {
+        if self.withdrawal.leaving.is_set() {
             return false;
         }
         let word = self.standing.latest_word();
@@ -669,7 +434,7 @@ impl Backend {
     /// request. `has_idle` returns whether the calling worker has an idle connection to a backend.
     #[must_use]
     pub fn is_full(&self, has_idle: &dyn Fn(BackendSlot) -> bool) -> bool {
-        let gate = &self.gate;
+        let gate = &self.limits.gate;
         let requests_max = self.requests_max(self.standing.word());
         if requests_max
             .is_some_and(|max| gate.is_reached(Limited::Requests, max, || self.load.in_flight()))
@@ -677,6 +442,7 @@ impl Backend {
             return true;
         }
         let unconnected = self
+            .limits
             .connections_max
             .is_some_and(|max| gate.is_reached(Limited::Connections, max, || self.open()))
             && !has_idle(self.slot);
@@ -691,17 +457,10 @@ impl Backend {
     #[inline]
     #[must_use]
     pub fn requests_max(&self, word: AvailabilityBits) -> Option<u32> {
-        match (self.requests_max, word.capacity()) {
+        match (self.limits.requests_max, word.capacity()) {
             (Some(configured), Some(reported)) => Some(configured.min(reported)),
             (configured, reported) => configured.or(reported),
         }
-    }
-
-    /// Returns whether, since the last call, the limit has prevented a worker from opening a
-    /// connection. If so, the other workers should close idle connections.
-    #[must_use]
-    pub fn is_starved(&self) -> bool {
-        self.connections_max.is_some() && self.gate.take_starved()
     }
 
     /// Takes a permit for a request, if requests are limited.
@@ -711,8 +470,42 @@ impl Backend {
     #[inline]
     pub fn take_request(&self) -> Result<Option<Permit>, LimitReached> {
         let max = self.requests_max(self.standing.word());
-        max.map(|max| self.gate.take(Limited::Requests, max))
+        max.map(|max| self.limits.gate.take(Limited::Requests, max))
             .transpose()
+    }
+
+    /// Returns the value of the first label `zone`.
+    #[must_use]
+    pub fn zone(&self) -> Option<&str> {
+        self.labels
+            .iter()
+            .find_map(|label| label.strip_prefix("zone="))
+    }
+
+    /// Returns the number of long connections, over all workers.
+    #[must_use]
+    pub fn long_connections(&self) -> u32 {
+        let workers = self.stats.iter();
+        let counts = workers.map(|worker| worker.long_connections.read());
+        counts.fold(0, u32::wrapping_add)
+    }
+
+    /// Returns the number of open connections, over all workers.
+    fn open(&self) -> u32 {
+        let workers = self
+            .stats
+            .iter()
+            .map(|worker| worker.connections_open.read());
+        workers.fold(0, u32::wrapping_add)
+    }
+}
+
+impl FixedLimits {
+    /// Returns whether, since the last call, the limit has prevented a worker from opening a
+    /// connection. If so, the other workers should close idle connections.
+    #[must_use]
+    pub fn is_starved(&self) -> bool {
+        self.connections_max.is_some() && self.gate.take_starved()
     }
 
     /// Takes a permit for a connection, if connections are limited.
@@ -728,14 +521,5 @@ impl Backend {
             self.gate.set_starved();
         }
         taken.map(Some)
-    }
-
-    /// Returns the number of open connections, over all workers.
-    fn open(&self) -> u32 {
-        let workers = self
-            .stats
-            .iter()
-            .map(|worker| worker.connections_open.read());
-        workers.fold(0, u32::wrapping_add)
     }
 }

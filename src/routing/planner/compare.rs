@@ -126,8 +126,19 @@ fn by_name(table: &Table) -> BTreeMap<GroupSelector<'_>, &Group> {
 /// Reports whether two groups choose backends in the same way.
 fn is_same(old: &Group, new: &Group) -> bool {
     let alike = |(old, new): (&Backend, &Backend)| {
-        (&old.id, &old.address, old.weight, old.state, old.tier)
-            == (&new.id, &new.address, new.weight, new.state, new.tier)
+        (
+            &old.id,
+            &old.address,
+            old.weight,
+            old.withdrawal.state,
+            old.tier,
+        ) == (
+            &new.id,
+            &new.address,
+            new.weight,
+            new.withdrawal.state,
+            new.tier,
+        )
     };
     old.policy.settings() == new.policy.settings()
         && old.hash_on == new.hash_on
@@ -235,7 +246,8 @@ fn unserved(before: &Table, after: &Table) -> Vec<Unserved> {
 }
 
 fn is_served(group: &Group) -> bool {
-    let takes = |backend: &Backend| backend.state == BackendState::Ready && backend.weight > 0;
+    let takes =
+        |backend: &Backend| backend.withdrawal.state == BackendState::Ready && backend.weight > 0;
     group.backends.iter().any(takes)
 }
 
@@ -255,7 +267,7 @@ fn reached(table: &Table) -> BTreeMap<GroupIndex, BTreeSet<String>> {
         Destination::Shard(rule) => rules.push(rule),
     };
     for listener in table.listeners.iter().flatten() {
-        if let Some(destination) = listener.relay_to {
+        if let Some(destination) = listener.fallback.relay_to {
             enter(destination, format!("listener {}", listener.config.name));
         }
         for site in listener.sites.iter() {

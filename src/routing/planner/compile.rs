@@ -246,7 +246,7 @@ pub fn plan_with_pauses(
         identity_headers: by_slot
             .iter()
             .flatten()
-            .flat_map(|listener| listener.identity_headers.names())
+            .flat_map(|listener| listener.fallback.identity_headers.names())
             .cloned()
             .collect(),
         listeners: by_slot,

@@ -60,7 +60,7 @@ impl Balancer {
         let mut tracker = HealthTracker::new(Arc::default(), Duration::from_secs(ORIGIN), None);
         tracker.adopt(
             &planned.table,
-            &|_, backend| match backend.state {
+            &|_, backend| match backend.withdrawal.state {
                 BackendState::Drain => OperatorState::Drain.into(),
                 BackendState::Maint => OperatorState::Maint.into(),
                 BackendState::Ready => OperatorState::Ready.into(),

@@ -12,7 +12,7 @@ pub(super) fn find(list: &mut AttentionList, table: &Table) {
     find_shards(list, table);
     let mut seen = BTreeSet::new();
     let listeners = table.listeners.iter().flatten();
-    let restricted = listeners.filter(|listener| listener.has_access_rules);
+    let restricted = listeners.filter(|listener| listener.features.has_access_rules);
     for site in restricted.flat_map(|listener| listener.sites.iter()) {
         let name = site.name();
         for (route, header) in site.closed_routes() {
@@ -56,7 +56,7 @@ fn is_never_seen(name: &str, table: &Table) -> bool {
     let mut listeners = table.listeners.iter().flatten().peekable();
     listeners.peek().is_some()
         && listeners.all(|listener| {
-            listener.trusted_proxies.is_empty()
+            listener.clients.trusted_proxies.is_empty()
                 && listener.config.is_forwarding_header(name)
                 && !listener
                     .sites

@@ -90,8 +90,8 @@ pub(crate) fn backends(
                 configured: snapshot.document.contains(&family.member(&backend.id)),
                 weight: backend.weight,
                 backup: backend.tier.is_backup(),
-                requests_max: backend.requests_max,
-                connections_max: backend.connections_max,
+                requests_max: backend.limits.requests_max,
+                connections_max: backend.limits.connections_max,
                 ..counted(&entries[at], brief, filter)
             });
         }

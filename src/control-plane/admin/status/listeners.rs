@@ -61,7 +61,7 @@ fn listener(entry: &ListenerEntry, table: &Table) -> state::Listener {
         protocol: now.map(|now| now.config.protocol.name().into()),
         leads_to: now.map_or_else(Vec::new, |now| {
             let routes = now.sites.iter().flat_map(|site| &site.routes);
-            leads_to(routes, now.relay_to, table)
+            leads_to(routes, now.fallback.relay_to, table)
         }),
         duration_ms: latency(&buckets, micros),
         buckets: buckets.flat(),

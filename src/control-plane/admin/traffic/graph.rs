@@ -186,13 +186,13 @@ impl TrafficGraph {
         if let VertexObject::Listener(addresses) = &mut self.vertices[position].object {
             addresses.push(Arc::clone(listener));
         }
-        let account = listener.rest_account.clone();
+        let account = listener.fallback.account.clone();
         self.accounts.insert(account.serial, (position, account));
         for site in yielding(listener.sites.iter()) {
             let target = self.add_site(site, table);
             self.vertices[position].targets.push(target);
         }
-        if let Some(destination) = listener.relay_to {
+        if let Some(destination) = listener.fallback.relay_to {
             let target = self.add_destination(destination, table);
             self.vertices[position].targets.push(target);
         }

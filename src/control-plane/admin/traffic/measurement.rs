@@ -270,7 +270,7 @@ impl TrafficMeasurement {
             let rates = now.listener_rates(before, addresses.iter().map(|address| address.slot));
             let traffic = rates.to_sample(at_ms);
             let mut tally = rates.ended();
-            if addresses[0].relay_to.is_some() {
+            if addresses[0].fallback.relay_to.is_some() {
                 tally.requests = rates.accepted as f64;
                 flows.extend(relay_flows(vertices, &loads, position, tally.requests));
             }
@@ -374,7 +374,7 @@ fn listener_traffic(
     traffic: TrafficSample,
 ) -> ListenerTraffic {
     let first = &addresses[0];
-    let protocol = match (first.relay_to, &first.tls) {
+    let protocol = match (first.fallback.relay_to, &first.tls) {
         (Some(_), _) => "tcp",
         (None, Some(_)) => "https",
         (None, None) => "http",

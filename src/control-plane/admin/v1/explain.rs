@@ -315,8 +315,8 @@ fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
                 unread_bytes: rating.unread_bytes,
                 score: rating.score.round() as u64,
             }),
-            requests_max: backend.requests_max,
-            connections_max: backend.connections_max,
+            requests_max: backend.limits.requests_max,
+            connections_max: backend.limits.connections_max,
             can_be_chosen: <&str>::from(standing.can).into(),
         });
     let preferred = choice

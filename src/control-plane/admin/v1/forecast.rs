@@ -104,7 +104,7 @@ fn ended_by_backends(
     let remaining: BTreeMap<_, _> = new
         .iter()
         .flat_map(|group| &group.backends)
-        .map(|backend| (&backend.address, backend.drain.close_by))
+        .map(|backend| (&backend.address, backend.withdrawal.drain.close_by))
         .collect();
     let mut removed = 0;
     let mut drained = BTreeMap::<Duration, u64>::new();
@@ -112,7 +112,7 @@ fn ended_by_backends(
         let count = held.get(&backend.slot).map_or(0, |counts| counts.all);
         match remaining.get(&backend.address) {
             None => removed += count,
-            Some(&Some(end)) if backend.drain.close_by != Some(end) => {
+            Some(&Some(end)) if backend.withdrawal.drain.close_by != Some(end) => {
                 *drained.entry(end).or_default() += count;
             }
             Some(_) => {}

@@ -122,7 +122,7 @@ fn members(sources: &ApiContext, path: &ObjectPath) -> Vec<(Arc<str>, Arc<str>)>
     {
         let configured = Family::Backends(Arc::clone(group));
         let targets = compiled.backends.iter().filter(|backend| {
-            backend.state != BackendState::Ready
+            backend.withdrawal.state != BackendState::Ready
                 && !document.contains(&configured.member(&backend.id))
         });
         ids.extend(targets.map(|target| Arc::clone(&target.id)));

@@ -491,12 +491,16 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
 fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] {
     let address = backend.address.to_string();
     [
-        ("requests", Limited::Requests, backend.requests_max),
-        ("connections", Limited::Connections, backend.connections_max),
+        ("requests", Limited::Requests, backend.limits.requests_max),
+        (
+            "connections",
+            Limited::Connections,
+            backend.limits.connections_max,
+        ),
     ]
     .map(|(kind, what, configured)| {
         let limit = NodeLimit {
-            counter: Arc::clone(&backend.gate),
+            counter: Arc::clone(&backend.limits.gate),
             what,
             configured,
             group: group.slot,

@@ -105,7 +105,7 @@ impl HealthCheck {
             }
         });
         let with_tls = group.backends.iter().filter_map(|backend| {
-            let tls = backend.check_tls.as_ref().or(backend.tls.as_ref())?;
+            let tls = backend.checks.tls.as_ref().or(backend.tls.as_ref())?;
             Some((backend.slot, tls.clone()))
         });
         HealthCheck {

@@ -10,7 +10,7 @@ use weir_health::tracker::backend::DeclaredState;
 /// not distinguish them: a backend that failed externally is in maintenance there. The document has
 /// the operator's own setting.
 pub(super) fn in_document(document: &Document, group: &Group, backend: &Backend) -> DeclaredState {
-    match backend.state {
+    match backend.withdrawal.state {
         BackendState::Ready => return OperatorState::Ready.into(),
         BackendState::Drain => return OperatorState::Drain.into(),
         BackendState::Maint => {}

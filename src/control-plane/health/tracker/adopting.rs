@@ -121,7 +121,7 @@ impl TrackedTable {
                 if !may_skip || !before.is_some_and(|before| is_unchanged(backend, before)) {
                     self.track(backend, compiled, configured(compiled, backend), old, now);
                 }
-                if backend.state == BackendState::Maint {
+                if backend.withdrawal.state == BackendState::Maint {
                     self.in_maintenance.insert(change.index);
                 }
                 if backend.slot.0.is_multiple_of(PAUSE_EVERY) {
@@ -175,7 +175,8 @@ impl TrackedTable {
         if let Some(old) = old
             && is_known
         {
-            let configured = self.defer_withdrawal(backend.slot, configured, &backend.leaving);
+            let configured =
+                self.defer_withdrawal(backend.slot, configured, &backend.withdrawal.leaving);
             self.update(backend.slot, now, |known, context| {
                 known.carry_over(backend, configured, old, context);
             });
@@ -204,8 +205,10 @@ impl TrackedTable {
 /// Reports whether a backend is configured as in the previous table. A table does not contain the
 /// reason for maintenance, so a backend in maintenance never counts as unchanged.
 fn is_unchanged(now: &Backend, before: &Backend) -> bool {
-    now.state != BackendState::Maint
-        && (now.identity, now.weight, now.state) == (before.identity, before.weight, before.state)
-        && (now.drain, now.agent_port) == (before.drain, before.agent_port)
+    now.withdrawal.state != BackendState::Maint
+        && (now.identity, now.weight, now.withdrawal.state)
+            == (before.identity, before.weight, before.withdrawal.state)
+        && now.withdrawal.drain == before.withdrawal.drain
+        && now.checks.agent_port == before.checks.agent_port
         && (&now.id, &now.address) == (&before.id, &before.address)
 }

@@ -172,7 +172,7 @@ impl<'g> GroupSurvey<'g> {
                         survey.newest = survey.newest.max(Some(since));
                     }
                 }
-                FirstCheck::Passed if backend.leaving.is_set() => {}
+                FirstCheck::Passed if backend.withdrawal.leaving.is_set() => {}
                 FirstCheck::Passed if tracked.health_counts().healthy > 0 => {
                     survey.serving.insert(&backend.labels);
                 }
@@ -203,7 +203,8 @@ impl<'g> GroupSurvey<'g> {
     ) -> TrafficGate {
         let FirstCheck::Pending { since } = tracked.first_check() else {
             // Workers with an older table may have nothing but a leaving backend.
-            let is_up = tracked.status() == HealthStatus::Up && !backend.leaving.is_set();
+            let is_up =
+                tracked.status() == HealthStatus::Up && !backend.withdrawal.leaving.is_set();
             return if after.holds_group() && is_up {
                 TrafficGate::Held
             } else {

@@ -38,7 +38,7 @@ pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Opti
     let group = exchange.placement().group()?;
     let for_route = exchange
         .matched_route()
-        .and_then(|route| route.request_buffering);
+        .and_then(|route| route.bodies.request_buffering);
     let configured = for_route
         .or(group.config.request_buffering)
         .and_then(|limit| Some(limit.0?.0));

@@ -148,7 +148,8 @@ fn keep_facts<D: Driver>(
         // The route may have lost its authentication while the request waited for the result.
         client.forget_authentication();
     }
-    if unlikely(exchange.facts().is_some() || !request.listener.trusted_proxies.is_empty()) {
+    if unlikely(exchange.facts().is_some() || !request.listener.clients.trusted_proxies.is_empty())
+    {
         exchange.request_mut().drop_trailers();
     }
 }
@@ -246,7 +247,7 @@ pub(super) fn write_head(
         host: &host,
         forwarding,
         trust_forwarded: source.is_trusted,
-        client_header: if listener.trusted_proxies.is_empty() {
+        client_header: if listener.clients.trusted_proxies.is_empty() {
             None
         } else {
             Some(&listener.config.client_address_header)

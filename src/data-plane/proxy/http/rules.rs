@@ -72,7 +72,8 @@ pub(super) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exch
         ..
     } = *request;
     let group = exchange.placement().group();
-    let has_rules = listener.has_rules && exchange.site().is_none_or(|site| site.has_rules)
+    let has_rules = listener.features.has_rules
+        && exchange.site().is_none_or(|site| site.has_rules)
         || group.is_some_and(|group| group.rules.is_some() || group.session_marks().is_some());
     has_rules || source.is_trusted && trusted_id(source, head).is_some()
 }

@@ -126,7 +126,7 @@ impl Journal {
     ) -> Option<Trace> {
         let (info, log) = exchange.info_and_log_mut();
         let trace = self.traces.as_mut().map(|traces| {
-            let may_decide = filter.is_trusted || listener.trusted_proxies.is_empty();
+            let may_decide = filter.is_trusted || listener.clients.trusted_proxies.is_empty();
             traces.start_trace(head, may_decide)
         });
         let sampled = trace.filter(|trace| trace.context.is_sampled());

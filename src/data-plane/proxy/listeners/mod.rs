@@ -254,7 +254,7 @@ impl Listeners {
     ) -> Option<(OwnedFd, Permit)> {
         let state = self.states.get_mut(slot.index())?.as_mut()?;
         let listener = state.table.listener(slot)?;
-        if listener.gate.queue().is_empty()
+        if listener.clients.gate.queue().is_empty()
             && let Ok(permit) = listener.take_connection()
         {
             return Some((socket, permit));
@@ -492,7 +492,7 @@ impl Listeners {
         let slot = socket.listener;
         let gate = table
             .listener(slot)
-            .map(|listener| Arc::clone(&listener.gate));
+            .map(|listener| Arc::clone(&listener.clients.gate));
         let state = self.states[slot.index()].get_or_insert_with(|| ListenerState {
             table: PinnedTable::clone(table),
             open: ListenerPermits::new(&gate.unwrap_or_default()),
@@ -626,8 +626,8 @@ impl OpenSocket {
 impl ListenerState {
     fn apply_table(&mut self, table: &PinnedTable, listener: &Listener, wakeups: &Wakeups) {
         let previous = self.table.listener(listener.slot);
-        let is_same_limit =
-            previous.is_some_and(|previous| Arc::ptr_eq(&previous.gate, &listener.gate));
+        let is_same_limit = previous
+            .is_some_and(|previous| Arc::ptr_eq(&previous.clients.gate, &listener.clients.gate));
         self.table = PinnedTable::clone(table);
         if is_same_limit {
             return;
@@ -635,7 +635,7 @@ impl ListenerState {
         // The address has passed to another listener. Its connections count there from now on, even
         // beyond the limit, and its waiting clients queue there.
         let was_waiting = self.ticket.take().is_some();
-        self.open.move_to(&listener.gate);
+        self.open.move_to(&listener.clients.gate);
         if was_waiting {
             self.wait_for_permit(listener.slot, wakeups);
         }
@@ -654,7 +654,12 @@ impl ListenerState {
                 order: QueueOrder::Oldest,
                 now_micros: NO_TIME,
             };
-            self.ticket = listener.gate.queue().enter(request, wakeups, u32::MAX).ok();
+            self.ticket = listener
+                .clients
+                .gate
+                .queue()
+                .enter(request, wakeups, u32::MAX)
+                .ok();
         }
     }
 }

@@ -719,7 +719,7 @@ impl Relay {
             let text = name.into();
             self.replace_name(Some(Box::new(ConnectionName { text, site })));
         }
-        if listener.has_access_rules
+        if listener.features.has_access_rules
             && let Err(fault) = self.check_access(cx, listener, site, routing)
         {
             return RelayTarget::Rejected(fault);
@@ -844,7 +844,7 @@ impl Relay {
 fn relay_destination(listener: &Listener, site: Option<RoutePosition>) -> Option<Destination> {
     match site {
         Some(site) => listener.route(site).destination,
-        None => listener.relay_to,
+        None => listener.fallback.relay_to,
     }
 }
 

@@ -222,7 +222,7 @@ pub(super) fn check_requests(world: &World, requests: &BTreeMap<u64, Request>) {
 fn allows(table: &Table, group: &str, address: SocketAddr) -> bool {
     let group = table.group_named(group).expect("a group");
     let mut backends = group.backends.iter();
-    backends.any(|it| it.address == address && it.state == BackendState::Ready)
+    backends.any(|it| it.address == address && it.withdrawal.state == BackendState::Ready)
 }
 
 /// Checks after an iteration of a worker that the connections of each exchange are read and timed
@@ -330,7 +330,7 @@ pub(super) fn check_nothing_is_left(world: &mut World) {
     for listener in table.listeners.iter().flatten() {
         let mut workers = listener.stats.iter();
         assert!(workers.all(|worker| worker.connections_open.read() == 0));
-        let taken = listener.gate.taken(Limited::Connections);
+        let taken = listener.clients.gate.taken(Limited::Connections);
         assert!(taken == 0 || world.has_stopped, "{taken} clients");
     }
 }
@@ -338,7 +338,7 @@ pub(super) fn check_nothing_is_left(world: &mut World) {
 fn check_group(group: &Group, has_stopped: bool) {
     assert_eq!(group.load.in_flight(), 0, "{}: in flight", group.name);
     assert_eq!(group.queue.waiting(), 0, "{}: waiting", group.name);
-    let gates = group.backends.iter().map(|backend| &backend.gate);
+    let gates = group.backends.iter().map(|backend| &backend.limits.gate);
     for gate in gates.chain([&group.breaker.gate]) {
         let kinds = [Limited::Connections, Limited::Requests, Limited::Retries];
         let taken = kinds.map(|kind| gate.taken(kind));

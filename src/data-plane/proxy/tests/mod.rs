@@ -89,6 +89,6 @@ mod traffic;
 mod trials;
 mod turns;
 mod udp;
-pub(crate) mod wait_reasons;
-mod work;
+mod wait_reasons;
+pub(crate) mod work;
 mod world;

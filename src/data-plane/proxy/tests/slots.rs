@@ -56,7 +56,7 @@ impl LimitCase {
         let gate = if group.breaker.limits.is_some() || group.breaker.queues_above.is_some() {
             Arc::clone(&group.breaker.gate)
         } else {
-            Arc::clone(&group.backends[0].gate)
+            Arc::clone(&group.backends[0].limits.gate)
         };
         gate.set_part(self.what, part);
         (world, gate)
@@ -174,7 +174,11 @@ fn hashed(key: &str) -> (World, Arc<LimitCounter>, u8) {
     crowd(&mut unshared, 1);
     let own = if unshared.seen_by(1).is_empty() { 2 } else { 1 };
     let world = start();
-    let gate = Arc::clone(&world.tables[0].1.groups[0].backends[usize::from(own) - 1].gate);
+    let gate = Arc::clone(
+        &world.tables[0].1.groups[0].backends[usize::from(own) - 1]
+            .limits
+            .gate,
+    );
     (world, gate, own)
 }
 

@@ -546,7 +546,7 @@ impl Upstreams {
     #[cold]
     fn offer<D: Driver>(&mut self, conns: &mut Connections<D>, group: &Group, backend: &Backend) {
         self.pools[backend.slot.index()].publish(self.worker);
-        for gate in [&backend.gate, &group.breaker.gate] {
+        for gate in [&backend.limits.gate, &group.breaker.gate] {
             gate.reclaim_by(|| Arc::clone(&self.shared).into());
         }
         // Pairs with the fence of a new ticket: either this worker sees the ticket, or the worker
@@ -554,7 +554,11 @@ impl Upstreams {
         fence(Ordering::SeqCst);
         let waiting = &group.queue.waiting;
         let exceeds = group.owes_connections(backend);
-        if !exceeds & waiting.is_empty() & !backend.is_starved() & !group.breaker.is_starved() {
+        if !exceeds
+            & waiting.is_empty()
+            & !backend.limits.is_starved()
+            & !group.breaker.is_starved()
+        {
             return;
         }
         if group.http2.is_some() {

@@ -59,7 +59,7 @@ impl Pool {
         if !is_same {
             self.settings = Some(Arc::clone(&group.connection));
             self.tls.clone_from(&backend.tls);
-            self.connections_max = backend.connections_max;
+            self.connections_max = backend.limits.connections_max;
             self.is_http2 = group.http2.is_some();
             self.follows_host = group.connection.follows_host;
             self.generation = self.generation.next();
@@ -100,7 +100,7 @@ impl Pool {
     ) -> Option<PoolGeneration> {
         let is_same = self.settings.as_ref() == Some(&group.connection)
             && self.tls == backend.tls
-            && self.connections_max == backend.connections_max;
+            && self.connections_max == backend.limits.connections_max;
         is_same.then_some(self.generation)
     }
 

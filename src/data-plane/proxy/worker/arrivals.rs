@@ -106,6 +106,7 @@ impl<D: Driver> DataPlane<D> {
         let current = self.cx.listeners.current(slot);
         let proxies = &current
             .map_or(&**listener, |(_, current)| current)
+            .clients
             .proxy_protocol_from;
         // A connection that has already ended has no address.
         let has_header = unlikely(!proxies.is_empty())

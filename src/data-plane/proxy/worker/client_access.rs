@@ -71,10 +71,10 @@ pub(super) fn take_permit(
     client: IpAddr,
 ) -> Result<Option<ClientPermit>, Fault> {
     // The limit does not apply to trusted proxies, which connect for many clients.
-    let Some(limit) = &listener.client_connections else {
+    let Some(limit) = &listener.clients.connections else {
         return Ok(None);
     };
-    if listener.trusted_proxies.contains(client) {
+    if listener.clients.trusted_proxies.contains(client) {
         return Ok(None);
     }
     let permit = limit.take(client).map(Some);

@@ -147,7 +147,7 @@ impl<D: Driver> Worker<D> {
             let groups = groups.filter_map(|change| change.after);
             groups.for_each(|group| group.queue.waiting.open());
             let listeners = table.listeners.iter().flatten();
-            listeners.for_each(|listener| listener.gate.queue().open());
+            listeners.for_each(|listener| listener.clients.gate.queue().open());
         }
         self.data_plane.cx.pressure.apply_table(table);
         self.data_plane.cx.stateful.apply_table(table);

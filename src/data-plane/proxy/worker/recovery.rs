@@ -129,7 +129,7 @@ fn has_poisoned_queue(table: &Table) -> bool {
         .listeners
         .iter()
         .flatten()
-        .map(|listener| listener.gate.queue());
+        .map(|listener| listener.clients.gate.queue());
     let groups = table.groups.iter().map(|group| &group.queue.waiting);
     listeners.chain(groups).any(WaitQueue::is_poisoned)
 }

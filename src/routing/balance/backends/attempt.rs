@@ -840,7 +840,7 @@ impl Group {
         // before. In the other order, a full group would return the permit of the backend, and each
         // returned permit wakes a waiting request.
         let for_group = self.breaker.take_connection()?;
-        Ok([backend.take_connection()?, for_group])
+        Ok([backend.limits.take_connection()?, for_group])
     }
 
     /// Records the result of an attempt by `worker`, and ends the half-open probe if the attempt

@@ -400,7 +400,7 @@ impl Group {
     /// another node needs them.
     #[must_use]
     pub fn owes_connections(&self, backend: &Backend) -> bool {
-        backend.gate.exceeds_part() || self.breaker.gate.exceeds_part()
+        backend.limits.gate.exceeds_part() || self.breaker.gate.exceeds_part()
     }
 
     /// Returns whether new requests need a claim. Without a configured limit they need one only
@@ -427,7 +427,11 @@ impl Group {
             .backends_in_use()
             .map(|backend| {
                 let requests = backend.requests_max(backend.standing.word());
-                limit(&backend.gate, requests, backend.connections_max)
+                limit(
+                    &backend.limits.gate,
+                    requests,
+                    backend.limits.connections_max,
+                )
             })
             .reduce(u32::saturating_add)?;
         let breaker = &self.breaker;

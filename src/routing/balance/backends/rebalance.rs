@@ -115,21 +115,11 @@ impl Group {
     }
 }
 
-impl Backend {
-    /// Returns the number of long connections, over all workers.
-    #[must_use]
-    pub fn long_connections(&self) -> u32 {
-        let workers = self.stats.iter();
-        let counts = workers.map(|worker| worker.long_connections.read());
-        counts.fold(0, u32::wrapping_add)
-    }
-
-    /// Returns whether the backend is up, ready and not failing. The others neither give nor
-    /// receive connections.
-    fn serves(&self) -> bool {
-        let word = self.standing.word();
-        word.is_up() && word.state() == BackendState::Ready && !self.is_failing()
-    }
+/// Reports whether a backend is up, ready and not failing. The others neither give nor receive
+/// connections.
+fn serves(backend: &Backend) -> bool {
+    let word = backend.standing.word();
+    word.is_up() && word.state() == BackendState::Ready && !backend.is_failing()
 }
 
 impl ConnectionRebalancer {
@@ -175,11 +165,11 @@ impl ConnectionRebalancer {
         }
         let earliest = self.calm_since?.max(now.saturating_sub(PHASE_SLACK));
         let key = held.key?;
-        if !held.backend.serves() {
+        if !serves(held.backend) {
             return None;
         }
         let home = &group.backends[pick_by_key(group, key, now)?.index()];
-        if home.slot == held.backend.slot || !home.serves() {
+        if home.slot == held.backend.slot || !serves(home) {
             return None;
         }
         let window = ClosingWindow::new(earliest.max(held.long_since), group.config.rebalance?);
@@ -324,7 +314,7 @@ pub fn excess(group: &Group, count_of: impl Fn(&Backend) -> u64) -> u64 {
 }
 
 fn serving(group: &Group) -> impl Iterator<Item = &Backend> + Clone {
-    group.backends.iter().filter(|backend| backend.serves())
+    group.backends.iter().filter(|backend| serves(backend))
 }
 
 /// Divides the connections of the backends that serve by their weights. Returns nothing while only

@@ -31,7 +31,7 @@ pub fn room(group: &Group) -> Option<u32> {
     if group.standing.awaits_checks() {
         return Some(u32::MAX);
     }
-    let gates = group.backends.iter().map(|backend| &backend.gate);
+    let gates = group.backends.iter().map(|backend| &backend.limits.gate);
     let is_shared = gates
         .chain([&group.breaker.gate])
         .any(|gate| gate.is_shared(Limited::Requests) || gate.is_shared(Limited::Connections));
@@ -58,7 +58,7 @@ pub fn room(group: &Group) -> Option<u32> {
 /// this process has used up its part.
 #[cold]
 pub(super) fn key_waits_for(group: &Group, key: Option<u64>, backend: &Backend) -> bool {
-    let is_used_up = |what| backend.gate.taken(what) >= backend.gate.part(what);
+    let is_used_up = |what| backend.limits.gate.taken(what) >= backend.limits.gate.part(what);
     key.is_some()
         && group.needs_key()
         && (is_used_up(Limited::Requests) || is_used_up(Limited::Connections))
@@ -101,10 +101,10 @@ struct HardLimits<'a> {
 impl HardLimits<'_> {
     fn for_backend(backend: &Backend) -> HardLimits<'_> {
         HardLimits {
-            gate: &backend.gate,
+            gate: &backend.limits.gate,
             load: &backend.load,
             requests_max: backend.requests_max(backend.standing.word()),
-            connections_max: backend.connections_max,
+            connections_max: backend.limits.connections_max,
         }
     }
 

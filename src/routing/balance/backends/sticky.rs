@@ -43,7 +43,7 @@ use weir_base::id::BackendIndex;
 use weir_config::{SameSite, Secret, StickyConfig, original_name};
 use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
-pub use self::marks::SessionMarks;
+pub use self::marks::{SessionGroups, SessionMarks};
 pub use self::moves::{SessionMove, SessionMoves};
 use crate::backends::attempt::Affinity;
 use crate::backends::policy::hashed::placement_members;
@@ -190,6 +190,28 @@ impl Sticky {
         sent.is_none_or(|sent| !issued.starts_with(sent))
     }
 
+    /// Returns the values of `Set-Cookie` that delete the cookies from before a rename of `group`,
+    /// for a session that moves to `backend`. Those that another group needs are left alone.
+    #[cold]
+    #[must_use]
+    pub fn delete_previous_cookies(
+        &self,
+        table: &Table,
+        group: &str,
+        backend: BackendIndex,
+        request: HeadText<'_>,
+    ) -> Vec<Vec<u8>> {
+        let mut fields = Vec::new();
+        for (name, mut field) in self.previous_cookies(backend, request) {
+            if !is_cookie_needed(table, name, original_name(group)) {
+                // The last of these attributes counts (RFC 6265 section 5.3).
+                field.extend_from_slice(b"; Max-Age=0");
+                fields.push(field);
+            }
+        }
+        fields
+    }
+
     /// Returns the values of `Set-Cookie` for the cookies in a request that have a previous name of
     /// the group, each with that name.
     fn previous_cookies(
@@ -238,39 +260,14 @@ impl Sticky {
     }
 }
 
-impl Table {
-    /// Returns the values of `Set-Cookie` that delete the cookies from before a rename of `group`,
-    /// for a session that moves to `backend`. Those that another group needs are left alone.
-    #[cold]
-    #[must_use]
-    pub fn delete_previous_cookies(
-        &self,
-        group: &Group,
-        backend: BackendIndex,
-        request: HeadText<'_>,
-    ) -> Vec<Vec<u8>> {
-        let Some(sticky) = &group.sticky else {
-            return Vec::new();
-        };
-        let mut fields = Vec::new();
-        for (name, mut field) in sticky.previous_cookies(backend, request) {
-            if !self.is_cookie_needed(name, original_name(&group.name)) {
-                // The last of these attributes counts (RFC 6265 section 5.3).
-                field.extend_from_slice(b"; Max-Age=0");
-                fields.push(field);
-            }
-        }
-        fields
-    }
-
-    /// Reports whether a sticky group has `name` now. While a rename is on trial, the groups with
-    /// both names are one, and accept each other's cookies.
-    fn is_cookie_needed(&self, name: &str, renamed_to: &str) -> bool {
-        self.whole_groups()
-            .filter(|other| original_name(&other.name) == name)
-            .filter_map(|other| other.sticky.as_ref())
-            .any(|other| self.trial.is_none() || !other.has_previous_name(renamed_to))
-    }
+/// Reports whether a sticky group has `name` now. While a rename is on trial, the groups with both
+/// names are one, and accept each other's cookies.
+fn is_cookie_needed(table: &Table, name: &str, renamed_to: &str) -> bool {
+    table
+        .whole_groups()
+        .filter(|other| original_name(&other.name) == name)
+        .filter_map(|other| other.sticky.as_ref())
+        .any(|other| table.trial.is_none() || !other.has_previous_name(renamed_to))
 }
 
 impl CookieTable {

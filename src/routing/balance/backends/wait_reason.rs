@@ -74,14 +74,14 @@ impl FreeSlots {
 
     fn at_backend(backend: &Backend) -> FreeSlots {
         let requests_max = backend.requests_max(backend.standing.word());
-        let mut requests = FreeSlots::new(&backend.gate, Limited::Requests, requests_max);
-        if requests_max != backend.requests_max {
+        let mut requests = FreeSlots::new(&backend.limits.gate, Limited::Requests, requests_max);
+        if requests_max != backend.limits.requests_max {
             requests.limit = WaitReason::ReportedCapacity;
         }
         requests.or_fewer(FreeSlots::new(
-            &backend.gate,
+            &backend.limits.gate,
             Limited::Connections,
-            backend.connections_max,
+            backend.limits.connections_max,
         ))
     }
 

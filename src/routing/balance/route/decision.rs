@@ -124,7 +124,7 @@ pub fn decide<G: RouteGate>(
     if listener.owns_path(gate.view().path()) {
         return Some(Decided::new(Decision::Local, None));
     }
-    let route = if unlikely(listener.looks_at_clients) {
+    let route = if unlikely(listener.features.looks_at_clients) {
         choose_for_client(listener, gate)
     } else {
         listener.choose(&gate.view())
@@ -133,7 +133,7 @@ pub fn decide<G: RouteGate>(
     if gate.is_misdirected(route) {
         return Some(Decided::new(Decision::Misdirected, route));
     }
-    if unlikely(listener.has_access_rules) {
+    if unlikely(listener.features.has_access_rules) {
         if let Some(decision) = screen(listener, route, gate) {
             return Some(Decided::new(decision, route));
         }
@@ -205,7 +205,7 @@ pub fn follow_rules<R>(
 /// Returns the route of a request on a listener with access rules or a trial.
 #[inline(never)]
 fn choose_for_client(listener: &Listener, gate: &mut impl RouteGate) -> Option<RoutePosition> {
-    let current = listener.hosts.find_site(gate.view().host())?;
+    let current = listener.index.hosts.find_site(gate.view().host())?;
     let site = gate.site_on_trial(current).unwrap_or(current);
     gate.enter_site(site);
     listener.choose_in(site, &gate.view())

@@ -79,7 +79,7 @@ impl Listener {
     /// is none.
     #[must_use]
     pub fn site_of_connection(&self, name: &[u8]) -> Option<RoutePosition> {
-        let site = self.hosts.find_site(name)?;
+        let site = self.index.hosts.find_site(name)?;
         // The routes of the defaults are for requests.
         let route = self.sites[site as usize].rest;
         Some(RoutePosition { site, route })
@@ -90,7 +90,11 @@ impl Listener {
     pub fn handshake_for(&self, name: Option<&str>) -> SiteHandshake {
         let by_site = self.tls_by_site.as_ref();
         by_site.map_or(SiteHandshake::OfListener, |tls| {
-            tls.handshake(self.hosts.find_site(name.unwrap_or_default().as_bytes()))
+            tls.handshake(
+                self.index
+                    .hosts
+                    .find_site(name.unwrap_or_default().as_bytes()),
+            )
         })
     }
 
@@ -199,7 +203,11 @@ impl Listener {
         now_micros: u64,
     ) -> Result<(), Denial> {
         let is_http = self.config.protocol == Protocol::Http;
-        let for_listener = if is_http { self.access.as_ref() } else { None };
+        let for_listener = if is_http {
+            self.clients.access.as_ref()
+        } else {
+            None
+        };
         let mut rules = for_listener
             .into_iter()
             .chain(self.site(at).access.as_deref());

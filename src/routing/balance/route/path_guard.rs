@@ -94,7 +94,7 @@ pub(crate) fn readings_agree(
     let Some((name, rest)) = split_host(request.target()) else {
         return false;
     };
-    let is_other_site = listener.hosts.find_site(name).is_some_and(|other| {
+    let is_other_site = listener.index.hosts.find_site(name).is_some_and(|other| {
         other != at.site && !listener.sites[other as usize].config.hosts.is_empty()
     });
     let root: &[u8] = if rest.starts_with(b"/") { b"" } else { b"/" };

@@ -77,17 +77,23 @@ pub struct Route {
     pub ignores_client_abort: bool,
     /// The priority of its requests in the queue of their group.
     pub priority: Priority,
+    pub bodies: RouteBodies,
+    pub access: Option<Box<AccessRules>>,
+    pub authentication: Option<Arc<AuthRules>>,
+    pub account: RouteAccount,
+}
+
+/// The limits on the bodies of a route's messages, and their buffering.
+#[derive(Clone, Copy)]
+pub struct RouteBodies {
     /// Maximum size of a request body.
-    pub body_bytes_max: u64,
+    pub request_bytes_max: u64,
     /// Longest pause in the body of a message, on the side of the client.
-    pub body_timeout: Timeout,
+    pub timeout: Timeout,
     /// The setting of the route or its site; `None` if that of the group applies.
     pub request_buffering: Option<BufferLimit>,
     /// The setting of the route or its site; `None` if that of the group applies.
     pub response_buffering: Option<BufferLimit>,
-    pub access: Option<Box<AccessRules>>,
-    pub authentication: Option<Arc<AuthRules>>,
-    pub account: RouteAccount,
 }
 
 /// The group that gets copies of the requests of a route.

@@ -29,10 +29,10 @@ impl SiteSuccessors {
     #[must_use]
     pub fn on(listener: &Listener, previous: &Site) -> SiteSuccessors {
         let by_hosts = match &previous.config.hosts[..] {
-            [] => listener.hosts.find_owner(&[]),
+            [] => listener.index.hosts.find_owner(&[]),
             hosts => hosts
                 .chunks(1)
-                .find_map(|host| listener.hosts.find_owner(host)),
+                .find_map(|host| listener.index.hosts.find_owner(host)),
         };
         let position = |site: u32| RoutePosition {
             site,
@@ -63,7 +63,7 @@ impl SiteSuccessors {
 }
 
 fn site_named(listener: &Listener, name: &str) -> Option<u32> {
-    let site = listener.site_names.get(original_name(name))?;
+    let site = listener.index.names.get(original_name(name))?;
     if is_trial_name(name) {
         listener.trial.as_ref()?.positions.get(site).copied()
     } else {

@@ -35,7 +35,7 @@ pub(super) fn compare(before: &Table, after: &Table) -> Vec<RoutePlan> {
 fn targets(table: &Table) -> BTreeMap<RoutePlace, Target> {
     let mut targets = BTreeMap::new();
     for listener in table.listeners.iter().flatten() {
-        if let Some(destination) = listener.relay_to {
+        if let Some(destination) = listener.fallback.relay_to {
             let owner = format!("listener {}", listener.config.name).into();
             targets.insert((owner, None), target(table, destination));
         }

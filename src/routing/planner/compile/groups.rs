@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 use weir_balance::admission::client_limits::ClientLimits;
-use weir_balance::backends::availability::LeavingMark;
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::connection_settings::ConnectionSettings;
 use weir_balance::backends::limit::QueueLimit;
 use weir_balance::backends::queue::WaitQueue;
 use weir_balance::backends::queue::claim::Fairness;
 use weir_balance::backends::retry_budget::RetryAllowance;
+use weir_balance::backends::sticky::SessionGroups;
 use weir_balance::route::shard::key::KeySource;
 use weir_balance::rules::MessageRules;
-use weir_balance::table::{Backend, Group, Tier};
+use weir_balance::table::{Backend, BackendChecks, BackendWithdrawal, FixedLimits, Group, Tier};
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
@@ -32,9 +32,6 @@ use crate::renames;
 
 /// Number of backends after which long work pauses.
 const PAUSE_EVERY: usize = 64;
-
-/// Maximum number of different settings of `sticky.session` whose marks a login looks for.
-const SESSION_GROUPS_MAX: usize = 16;
 
 /// An address of a group, with the backend of the configuration that it was found for.
 type AddressedBackend<'g> = (&'g BackendConfig, PlannedBackend);
@@ -73,7 +70,7 @@ pub(super) struct AllGroups {
     /// The headers in which groups get the certificates of clients.
     pub(super) certificate_headers: Vec<(GroupRef, Arc<str>)>,
     /// One group for each way of marking session ids.
-    pub(super) session_groups: Vec<Arc<Group>>,
+    pub(super) session_groups: SessionGroups,
     /// True if some group has `rebalance_connections`.
     pub(super) rebalance: bool,
     /// True if backends are left out because the table has no room for them.
@@ -321,12 +318,7 @@ impl CompiledGroups {
         // Positions depend on the changes that a node has seen, but all nodes must choose alike.
         with_marks.sort_unstable_by_key(|group| &group.name);
         for group in with_marks {
-            let mut chosen = all.session_groups.iter();
-            if chosen.len() < SESSION_GROUPS_MAX
-                && chosen.all(|other| other.config.sticky != group.config.sticky)
-            {
-                all.session_groups.push(Arc::clone(group));
-            }
+            all.session_groups.insert(group);
         }
         self.all = Arc::new(all);
     }
@@ -567,9 +559,9 @@ fn compile_fairness(group: &GroupConfig, backends: &[Backend], clients: &ClientL
     let breaker = group.breaker.as_ref();
     let is_limited = group.fixed_requests_max().is_some()
         || breaker.is_some_and(|breaker| breaker.connections_max.is_some())
-        || backends
-            .iter()
-            .any(|backend| backend.requests_max.is_some() || backend.connections_max.is_some());
+        || backends.iter().any(|backend| {
+            backend.limits.requests_max.is_some() || backend.limits.connections_max.is_some()
+        });
     Fairness::new(&group.name, source, is_limited, clients)
 }
 
@@ -604,22 +596,24 @@ fn compile_backends(
             id: member.id,
             weight: member.weight,
             tier: Tier::new(backend.tier, member.rank),
-            state: backend.state,
-            leaving: LeavingMark::new(backend.state),
-            drain: backend.drain(),
+            withdrawal: BackendWithdrawal::new(backend.state, backend.drain()),
             labels: backend.labels.clone(),
             tls: tls.as_ref().map(|tls| tls.with(backend, &member.address)),
-            check_tls: check_tls
-                .as_ref()
-                .map(|tls| tls.with(backend, &member.address)),
+            checks: BackendChecks {
+                tls: check_tls
+                    .as_ref()
+                    .map(|tls| tls.with(backend, &member.address)),
+                agent_port: backend.agent_port,
+            },
             address: member.address,
-            agent_port: backend.agent_port,
-            connections_max: backend.connections_max,
-            requests_max: backend.requests_max,
+            limits: FixedLimits {
+                connections_max: backend.connections_max,
+                requests_max: backend.requests_max,
+                gate: kept.gate,
+            },
             stats: kept.stats,
             load: kept.load,
             shared_by: Box::default(),
-            gate: kept.gate,
             standing: kept.standing,
         });
     }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use weir_balance::admission::network_set::NetworkSet;
 use weir_balance::route::handshake::WithheldHosts;
 use weir_balance::rules::redirect::HttpsRedirects;
-use weir_balance::table::{Listener, OwnPaths};
+use weir_balance::table::{
+    Listener, ListenerClients, ListenerFallback, ListenerFeatures, OwnPaths, SiteIndex,
+};
 use weir_base::address::Address;
 use weir_base::id::ListenerSlot;
 use weir_config::{Config, ListenerConfig, Protocol, SiteConfig};
@@ -264,8 +266,8 @@ impl ListenerInputs<'_> {
         let shared = &context.resolved.tls;
         let registry = &mut *context.registry;
         let name = RouteName::configured(Arc::clone(&config.name));
-        let rest_account = registry.claim_route(&Arc::default(), &name);
-        let serial = rest_account.serial;
+        let account = registry.claim_route(&Arc::default(), &name);
+        let serial = account.serial;
         let access = access::for_listener(config, serial, registry);
         let has_access_rules = access.is_some() || served.counts.with_access_rules > 0;
         let redirects_to_https = config.tls.is_none() && served.counts.with_redirect > 0;
@@ -273,23 +275,33 @@ impl ListenerInputs<'_> {
             slot,
             address: address.clone(),
             config: Arc::clone(config),
-            hosts: served.hosts.clone(),
-            site_names: served.names.clone(),
-            withheld_hosts: self.withheld_hosts(),
             sites: served.sites.clone(),
-            site_defaults: Arc::clone(&context.config.site_defaults),
-            relay_to: config
-                .destination
-                .map(|to| routes::compile_destination(to, &[], self.subsets)),
-            has_access_rules,
+            index: SiteIndex {
+                hosts: served.hosts.clone(),
+                names: served.names.clone(),
+                withheld_hosts: self.withheld_hosts(),
+            },
             trial: served.trial.clone(),
-            looks_at_clients: has_access_rules || served.trial.is_some(),
-            has_rules: served.counts.with_rules > 0,
-            access,
-            identity_headers: served.counts.with_header.keys().cloned().collect(),
-            client_connections: access::connections(config, serial, &registry.client_limits),
-            rest_account,
-            gate: registry.claim_listener_gate(&config.name),
+            fallback: ListenerFallback {
+                settings: Arc::clone(&context.config.site_defaults),
+                relay_to: config
+                    .destination
+                    .map(|to| routes::compile_destination(to, &[], self.subsets)),
+                identity_headers: served.counts.with_header.keys().cloned().collect(),
+                account,
+            },
+            clients: ListenerClients {
+                access,
+                connections: access::connections(config, serial, &registry.client_limits),
+                gate: registry.claim_listener_gate(&config.name),
+                proxy_protocol_from: NetworkSet::new(&config.proxy_protocol_from),
+                trusted_proxies: NetworkSet::new(&config.trusted_proxies),
+            },
+            features: ListenerFeatures {
+                has_access_rules,
+                looks_at_clients: has_access_rules || served.trial.is_some(),
+                has_rules: served.counts.with_rules > 0,
+            },
             tls: config.tls.as_ref().map(|tls| ServerTls::new(tls, shared)),
             tls_by_site: tls::by_site(config, &served.sites, &served.with_tls, shared),
             https_redirects: redirects_to_https.then(|| HttpsRedirects::new(&shared.files)),
@@ -297,8 +309,6 @@ impl ListenerInputs<'_> {
             alt_svc: config
                 .http3
                 .and_then(|http3| http3.alt_svc_value(config.public_port_for(address)?)),
-            proxy_protocol_from: NetworkSet::new(&config.proxy_protocol_from),
-            trusted_proxies: NetworkSet::new(&config.trusted_proxies),
             stats: state.stats,
         }
     }

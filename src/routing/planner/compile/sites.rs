@@ -5,7 +5,7 @@ use std::sync::Arc;
 use weir_balance::admission::authentication::AuthRules;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::path_guard::PathGuard;
-use weir_balance::route::site::{Mirror, Route, RouteLimits, RouteResponses, Site};
+use weir_balance::route::site::{Mirror, Route, RouteBodies, RouteLimits, RouteResponses, Site};
 use weir_balance::rules::redirect::RedirectTarget;
 use weir_balance::rules::{FieldChanges, MessageRules, RequestChanges};
 use weir_config::{
@@ -236,10 +236,11 @@ fn lacks_certificate(site: &SiteConfig, files: &TlsFiles) -> bool {
 fn closed(site: &Site) -> Site {
     let previous = &site.routes[site.rest as usize];
     let rest = Route {
-        body_bytes_max: previous.body_bytes_max,
-        body_timeout: previous.body_timeout,
-        request_buffering: None,
-        response_buffering: None,
+        bodies: RouteBodies {
+            request_buffering: None,
+            response_buffering: None,
+            ..previous.bodies
+        },
         name: Arc::default(),
         action: None,
         destination: None,
@@ -482,10 +483,12 @@ fn compile_route(
             .ignore_client_abort
             .unwrap_or(site.ignore_client_abort),
         priority: route.priority.unwrap_or(site.priority),
-        body_bytes_max: route.limits.unwrap_or(site.limits).body_bytes_max(),
-        body_timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
-        request_buffering: route.request_buffering.or(site.request_buffering),
-        response_buffering: route.response_buffering.or(site.response_buffering),
+        bodies: RouteBodies {
+            request_bytes_max: route.limits.unwrap_or(site.limits).body_bytes_max(),
+            timeout: route.timeouts.body.unwrap_or(site.timeouts.body),
+            request_buffering: route.request_buffering.or(site.request_buffering),
+            response_buffering: route.response_buffering.or(site.response_buffering),
+        },
         access: access::for_route(site, route, &name, account.serial, registry).map(Box::new),
         authentication: authentication
             .map(|method| Arc::new(AuthRules::new(method, shared, &registry.issuers))),

@@ -631,7 +631,7 @@ fn addresses_of_a_listener_have_sockets_of_their_own_and_one_limit() {
         .listeners
         .iter()
         .flatten()
-        .map(|it| &it.gate)
+        .map(|listener| &listener.clients.gate)
         .collect();
     assert!(Arc::ptr_eq(gates[0], gates[1]));
     let second = plan_of(2, "\"127.0.0.1:81\", \"127.0.0.1:82\"");
@@ -640,7 +640,7 @@ fn addresses_of_a_listener_have_sockets_of_their_own_and_one_limit() {
     // The connections of all addresses count together, whichever comes first.
     let third = plan_of(3, "\"127.0.0.1:83\", \"127.0.0.1:81\"");
     let mut listeners = third.table.listeners.iter().flatten();
-    assert!(listeners.all(|listener| Arc::ptr_eq(&listener.gate, gates[0])));
+    assert!(listeners.all(|listener| Arc::ptr_eq(&listener.clients.gate, gates[0])));
 }
 
 #[test]
@@ -653,7 +653,7 @@ fn checks_verify_certificates_unless_clients_do_it() {
         let mut registry = Registry::new(1);
         let plan = plan(&load(&text), &Resolved::default(), Epoch(1), &mut registry);
         let backend = &plan.table.groups[0].backends[0];
-        (backend.tls.clone(), backend.check_tls.clone())
+        (backend.tls.clone(), backend.checks.tls.clone())
     };
     let (for_traffic, unverified) = tls_of("check.tls = { insecure_skip_verify = true }");
     assert!(for_traffic.is_none() && unverified.is_some());

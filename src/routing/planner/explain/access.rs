@@ -32,7 +32,7 @@ pub(super) fn explain(
     let mut explanation = AccessExplanation::default();
     let limits = &listener.config.rate_limits;
     let name = format!("listener {}", listener.config.name);
-    let mut levels = vec![(name, listener.access.as_ref(), limits)];
+    let mut levels = vec![(name, listener.clients.access.as_ref(), limits)];
     if let Some(at) = at {
         let site = listener.site(at);
         let route = listener.route(at);

@@ -32,13 +32,13 @@ pub(super) fn visible(
     sent: &HypotheticalRequest,
     now_micros: u64,
 ) -> HypotheticalRequest {
-    let proxies = &listener.trusted_proxies;
+    let proxies = &listener.clients.trusted_proxies;
     let filter = HeaderFilter {
         listener: &listener.config,
         is_trusted: sent
             .client
             .map_or(!proxies.is_empty(), |client| proxies.contains(client)),
-        identity_headers: Some(site.map_or(&listener.identity_headers, |site| {
+        identity_headers: Some(site.map_or(&listener.fallback.identity_headers, |site| {
             &listener.sites[site as usize].identity_headers
         })),
         grant: None,

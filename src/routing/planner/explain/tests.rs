@@ -573,13 +573,13 @@ fn a_client_sticks_to_one_that_drains_and_leaves_one_in_maintenance() {
 fn asking_changes_nothing_any_worker_sees() {
     let table = table();
     let last = &table.groups[0].backends[3];
-    let permit = last.take_connection().unwrap();
+    let permit = last.limits.take_connection().unwrap();
     for _ in 0..3 {
         let choice = on(&table, "web", &to("a.example.org", "/")).choice.unwrap();
         assert_eq!(choice.pick, Ok(on_first_pick(&table)));
     }
     assert!(
-        !last.is_starved(),
+        !last.limits.is_starved(),
         "nobody is told to give connections back"
     );
     assert_eq!(table.groups[0].load.in_flight(), 0);

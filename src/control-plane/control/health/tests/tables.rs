@@ -121,7 +121,7 @@ fn state_that_was_set_without_a_table_ends_with_a_table_that_has_another() {
                 state: OperatorState::Maint,
                 ..DeclaredState::default()
             };
-            let (id, terms) = ("127.0.0.1:9002", world.group().backends[1].drain);
+            let (id, terms) = ("127.0.0.1:9002", world.group().backends[1].withdrawal.drain);
             world.tracker.set_state("app", id, &maint, terms, world.now);
             world.tracker.withdraw(world.now);
             assert_eq!(world.status(1), HealthStatus::Maint);

@@ -35,7 +35,7 @@ impl PolledAgent {
     pub(super) fn new(backend: &Backend, context: StepContext<'_>) -> Option<PolledAgent> {
         let config = context.group.agent();
         Some(PolledAgent {
-            port: backend.agent_port.or(config.port)?,
+            port: backend.checks.agent_port.or(config.port)?,
             machine: Agent::new(
                 backend.identity ^ context.group.salt,
                 config.interval,

@@ -162,7 +162,7 @@ impl TrackedBackend {
             fails_open: false,
             passive: PassiveCheck::new(&entry),
             reports: LoadReports::default(),
-            drains: BackendDrains::new(backend.drain),
+            drains: BackendDrains::new(backend.withdrawal.drain),
             dynamic_weight: WeightAdjuster::new(&entry),
             slow_start_since: starts_slowly.then_some(now),
             record: HealthRecord::new(&Opinions::default(), now),
@@ -304,7 +304,7 @@ impl TrackedBackend {
         context: StepContext<'_>,
     ) {
         (self.entry.weight, self.entry.identity) = (backend.weight, backend.identity);
-        self.drains.terms = backend.drain;
+        self.drains.terms = backend.withdrawal.drain;
         self.fails_open &= context.group.check().fail_open;
         self.check = ActiveCheck::carry_over(
             self.check.take().map(|check| *check),

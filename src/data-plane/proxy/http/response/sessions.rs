@@ -35,7 +35,8 @@ pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
     let marks = group.session_marks();
     if !stays || marks.is_some_and(|marks| marks.is_returning(request(exchange))) {
         let table = placement.table();
-        cookies.extend(table.delete_previous_cookies(group, backend, request(exchange)));
+        let sent = request(exchange);
+        cookies.extend(sticky.delete_previous_cookies(table, &group.name, backend, sent));
     }
     Some(cookies)
 }

@@ -424,7 +424,7 @@ pub(crate) fn grant<D: Driver>(
     request: &IncomingRequest<'_, '_, '_>,
     route: Option<RoutePosition>,
 ) -> Option<Arc<AuthGrant>> {
-    if !unlikely(request.listener.has_access_rules) {
+    if !unlikely(request.listener.features.has_access_rules) {
         return None;
     }
     let rules = request.listener.route(route?).authentication.as_ref()?;

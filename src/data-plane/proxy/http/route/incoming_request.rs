@@ -51,7 +51,7 @@ impl<'r> IncomingRequest<'r, '_, '_> {
         route: Option<RoutePosition>,
         grant: Option<&'r AuthGrant>,
     ) -> Self {
-        if unlikely(self.listener.has_access_rules) {
+        if unlikely(self.listener.features.has_access_rules) {
             self.identity_headers = Some(self.listener.identity_headers_at(route));
             self.grant = grant;
         }
@@ -123,7 +123,7 @@ impl RequestSource {
             is_tls: listener.tls.is_some(),
             client: None,
         };
-        if unlikely(!listener.trusted_proxies.is_empty()) {
+        if unlikely(!listener.clients.trusted_proxies.is_empty()) {
             direct.behind_proxies(conns, key, listener, head)
         } else {
             direct
@@ -152,7 +152,7 @@ impl RequestSource {
         listener: &Listener,
         head: &RequestHead<'_, '_>,
     ) -> RequestSource {
-        let is_proxy = |address| listener.trusted_proxies.contains(address);
+        let is_proxy = |address| listener.clients.trusted_proxies.contains(address);
         let peer = conns.remember_address(key);
         if !peer.is_some_and(|peer| is_proxy(peer.ip())) {
             return self;

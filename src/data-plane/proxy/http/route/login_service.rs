@@ -10,11 +10,12 @@ use weir_balance::admission::authentication::{AuthRules, with_headers};
 use weir_balance::admission::identity::is_credential;
 use weir_balance::backends::judgement::RequestProfile;
 use weir_balance::backends::sticky;
+use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::key::RequestView as _;
 use weir_balance::route::site::{Route, RouteLimits};
 use weir_balance::rules::head::{HeadText, add_field};
 use weir_balance::rules::{RuleError, Variables, edit_request, is_same};
-use weir_balance::table::Group;
+use weir_balance::table::{Group, Table};
 use weir_base::fault::Fault;
 use weir_config::{AuthProtocol, ForwardAuth, TemplatePart, original_name};
 use weir_http::proxy_protocol::Endpoints;
@@ -246,7 +247,7 @@ fn write_question<D: Driver>(
         head,
         ..
     } = *request;
-    let has_proxies = !listener.trusted_proxies.is_empty();
+    let has_proxies = !listener.clients.trusted_proxies.is_empty();
     let mut text = [0; IP_BYTES_MAX];
     let edits = RequestEdits {
         host: "",
@@ -304,7 +305,7 @@ fn write_question<D: Driver>(
     for line in lines.filter(|line| is_for_service(request, line)) {
         question.extend_from_slice(line);
     }
-    question = request.table.unmark_for_login(question, route.destination);
+    question = without_marks(request.table, route, question);
     if forward.send_header.is_empty() && group.rules.is_none() {
         return Ok(question);
     }
@@ -351,7 +352,7 @@ fn apply_rules<D: Driver>(
     } = *request;
     let view = HeadView::new(request, conns);
     let copy = request.head_with(head.fields_where(|name| is_visible_to_service(request, name)));
-    let unmarked = request.table.unmark_for_login(copy, route.destination);
+    let unmarked = without_marks(request.table, route, copy);
     let variables = Variables {
         client,
         certificate: view.client_certificate(),
@@ -367,4 +368,13 @@ fn apply_rules<D: Driver>(
         Some(rules) => edit_request(&question, &[&rules.request], &variables),
         None => Ok(question),
     }
+}
+
+/// Removes the marks of sessions from a head.
+fn without_marks(table: &Table, route: &Route, head: Vec<u8>) -> Vec<u8> {
+    let own = match route.destination {
+        Some(Destination::Group(index)) => Some(table.group(index)),
+        _ => None,
+    };
+    table.session_groups.unmark_for_login(head, own)
 }

@@ -138,7 +138,7 @@ impl Causes {
             gone.remove(&backend.slot);
             self.removed.remove(&backend.slot);
             let known = self.drained.remove(&backend.slot);
-            if let Some(end) = backend.drain.close_by {
+            if let Some(end) = backend.withdrawal.drain.close_by {
                 let known = known.filter(|(known_end, _)| *known_end == end);
                 has_new |= known.is_none();
                 let window = ClosingWindow::new(now.micros, end.saturating_sub(now.unix_time()));

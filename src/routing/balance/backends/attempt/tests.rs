@@ -142,18 +142,18 @@ impl Case {
     }
 
     fn taken(&self, backend: BackendIndex, what: Limited) -> u32 {
-        self.group.backends[backend.index()].gate.taken(what)
+        self.group.backends[backend.index()].limits.gate.taken(what)
     }
 }
 
 /// Gives a backend a limit that its policy does not know, so that the pick offers the backend even
 /// when it is full, as if another worker had taken the last permit at that moment.
 fn surprise(group: &mut Group, backend: u32, requests_max: u32) {
-    group.backends[backend as usize].requests_max = Some(requests_max);
+    group.backends[backend as usize].limits.requests_max = Some(requests_max);
 }
 
 fn one_request(_: u32, backend: &mut Backend) {
-    backend.requests_max = Some(1);
+    backend.limits.requests_max = Some(1);
 }
 
 fn opens_on_errors(limits: &mut BreakerConfig) {
@@ -218,7 +218,7 @@ fn key_places_a_request_where_the_policy_hashes() {
 
 #[test]
 fn idle_connection_needs_no_permit() {
-    let mut case = Case::with(1, |_, backend| backend.connections_max = Some(1));
+    let mut case = Case::with(1, |_, backend| backend.limits.connections_max = Some(1));
     let first = case.send();
     assert_eq!(case.taken(first.backend, Limited::Connections), 1);
     case.begin();
@@ -228,7 +228,7 @@ fn idle_connection_needs_no_permit() {
 
 #[test]
 fn new_connection_takes_permits_of_backend_and_group() {
-    let mut case = Case::with(1, |_, backend| backend.connections_max = Some(9));
+    let mut case = Case::with(1, |_, backend| backend.limits.connections_max = Some(9));
     case.limits().connections_max = Some(1);
     let attempt = case.send();
     let for_group = |case: &Case| case.group.breaker.gate.taken(Limited::Connections);
@@ -267,7 +267,7 @@ fn backend_that_another_worker_filled_is_passed_over_but_not_tried() {
 
 #[test]
 fn full_group_is_reported_as_full() {
-    let known = Case::with(2, |_, backend| backend.requests_max = Some(0));
+    let known = Case::with(2, |_, backend| backend.limits.requests_max = Some(0));
     let mut surprised = Case::new(2);
     (0..2).for_each(|backend| surprise(&mut surprised.group, backend, 0));
     for mut case in [known, surprised] {
@@ -467,7 +467,7 @@ fn retry_without_another_backend_reports_the_last_failure_and_is_not_counted() {
 #[test]
 fn retry_while_the_others_are_full_may_wait_for_them() {
     let mut case = Case::with(2, |index, backend| {
-        backend.requests_max = (index == 1).then_some(1);
+        backend.limits.requests_max = (index == 1).then_some(1);
     });
     case.affinity.preferred = Some(BackendIndex(1));
     let running = case.send();
@@ -625,7 +625,7 @@ fn reconnect_keeps_backend_and_permits_and_is_no_retry() {
 
 #[test]
 fn reconnect_beyond_the_limit_of_connections_is_refused() {
-    let mut case = Case::with(1, |_, backend| backend.connections_max = Some(1));
+    let mut case = Case::with(1, |_, backend| backend.limits.connections_max = Some(1));
     let first = case.send();
     let again = Attempt::reconnect(
         &case.group,
@@ -640,8 +640,8 @@ fn reconnect_beyond_the_limit_of_connections_is_refused() {
 #[test]
 fn permits_of_a_request_are_free_when_it_ends() {
     let mut case = Case::with(3, |_, backend| {
-        backend.requests_max = Some(1);
-        backend.connections_max = Some(1);
+        backend.limits.requests_max = Some(1);
+        backend.limits.connections_max = Some(1);
     });
     let limits = case.limits();
     limits.stored.requests_max = Some(1);

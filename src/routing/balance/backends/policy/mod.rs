@@ -223,9 +223,9 @@ impl Policy {
         let candidates = backends.iter().map(|backend| Candidate {
             slot: backend.slot.0,
             weight: backend.weight,
-            is_plain: backend.requests_max.is_none()
-                && backend.connections_max.is_none()
-                && backend.state == BackendState::Ready,
+            is_plain: backend.limits.requests_max.is_none()
+                && backend.limits.connections_max.is_none()
+                && backend.withdrawal.state == BackendState::Ready,
             ready: is_ready(backend),
         });
         let ready: Box<[u32]> = (0_u32..)
@@ -496,14 +496,14 @@ fn pick_last_resort(
         .filter(|(_, backend)| backend.weight > 0 && !group.is_failover());
     // Panic mode and `fail_open` apply to all tables at once, so they begin only when it has left.
     let leaving = order.clone().find(|(index, backend)| {
-        let may_stay = backend.leaving.is_set() && group.may_use_failing_backends();
+        let may_stay = backend.withdrawal.leaving.is_set() && group.may_use_failing_backends();
         let word = backend.standing.word();
         let is_ready = word.state() == BackendState::Ready && group.is_usable(word);
         may_stay && is_ready && !ask.rules_out(*index)
     });
     let found = leaving.or_else(|| {
         order.find(|(index, backend)| {
-            !backend.leaving.is_set()
+            !backend.withdrawal.leaving.is_set()
                 && backend.standing.word().may_have_returned()
                 && !ask.tried.contains(*index)
         })
@@ -643,7 +643,7 @@ impl<'c> Choice<'c> {
     #[inline(never)]
     fn is_eligible_still(&self, index: u32) -> bool {
         let backend = &self.group.backends[index as usize];
-        let is_leaving = backend.leaving.is_set();
+        let is_leaving = backend.withdrawal.leaving.is_set();
         let word = self.policy.word(index);
         if is_leaving || word.state() != BackendState::Ready {
             return false;

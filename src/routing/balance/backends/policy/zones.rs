@@ -102,16 +102,6 @@ struct ZonePolicy {
     usual_load: AtomicU32,
 }
 
-impl Backend {
-    /// Returns the value of the first label `zone`.
-    #[must_use]
-    pub fn zone(&self) -> Option<&str> {
-        self.labels
-            .iter()
-            .find_map(|label| label.strip_prefix("zone="))
-    }
-}
-
 impl GroupZones {
     /// Creates the zones; `policy_among` builds a policy for the backends that a filter accepts.
     pub(super) fn new(

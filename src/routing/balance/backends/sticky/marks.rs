@@ -23,16 +23,18 @@ use weir_hashing::hash_key;
 
 use super::{SEED, Sticky};
 use crate::backends::attempt::Affinity;
-use crate::route::matcher::Destination;
 use crate::route::shard::key::{RequestView, split_at_equals};
 use crate::rules::head::{FieldEdit, HeadText};
-use crate::table::{Group, Table};
+use crate::table::Group;
 
 const HALF_LETTERS: usize = 8;
 const SEPARATOR: u8 = b'~';
 
 /// Maximum number of ids in a request that are looked at. Each may cost an HMAC for each secret.
 const IDS_MAX: usize = 8;
+
+/// Maximum number of different settings of `sticky.session` whose marks a login looks for.
+const SESSION_GROUPS_MAX: usize = 16;
 
 /// The beginning of the name of a cookie that records a move. A hash of the group follows.
 const MOVE_COOKIE: &str = "weir-moved-";
@@ -77,20 +79,32 @@ impl Group {
     }
 }
 
-impl Table {
-    /// Removes the marks from a head for a login service. A shard rule chooses the group only after
-    /// the login, and a cookie is sent on every route, so the marks of other groups count too.
+/// One group for each way of marking session ids, up to a limit.
+#[derive(Clone, Default)]
+pub struct SessionGroups(Vec<Arc<Group>>);
+
+impl SessionGroups {
+    /// Adds a group with marks, unless another one marks in the same way.
+    pub fn insert(&mut self, group: &Arc<Group>) {
+        let is_new = self
+            .0
+            .iter()
+            .all(|other| other.config.sticky != group.config.sticky);
+        if is_new && self.0.len() < SESSION_GROUPS_MAX {
+            self.0.push(Arc::clone(group));
+        }
+    }
+
+    /// Removes the marks from a head for a login service, first those of the route's `own` group.
+    /// A shard rule chooses the group only after the login, and a cookie is sent on every route, so
+    /// the marks of other groups count too.
     #[must_use]
-    pub fn unmark_for_login(&self, head: Vec<u8>, destination: Option<Destination>) -> Vec<u8> {
-        if self.session_groups.is_empty() || !head.contains(&SEPARATOR) {
+    pub fn unmark_for_login(&self, head: Vec<u8>, own: Option<&Group>) -> Vec<u8> {
+        if self.0.is_empty() || !head.contains(&SEPARATOR) {
             return head;
         }
-        let own = match destination {
-            Some(Destination::Group(index)) => Some(self.group(index)),
-            _ => None,
-        };
         let others = self
-            .session_groups
+            .0
             .iter()
             .map(Arc::as_ref)
             .filter(|other| own.is_none_or(|own| own.config.sticky != other.config.sticky));

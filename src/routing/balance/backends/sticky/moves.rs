@@ -110,7 +110,8 @@ impl Group {
     /// Returns why all sessions must leave a backend, if they must.
     #[inline]
     pub(crate) fn reason_to_leave(&self, backend: &Backend) -> Option<SessionMove> {
-        let is_leaving = backend.state == BackendState::Maint && backend.leaving.is_set();
+        let is_leaving =
+            backend.withdrawal.state == BackendState::Maint && backend.withdrawal.leaving.is_set();
         let word = backend.standing.word();
         if is_leaving || word.state() == BackendState::Maint || word.is_drain_over() {
             Some(SessionMove::Operator)

@@ -17,6 +17,15 @@ use super::key::RequestView;
 use super::{Reject, ShardDecision, ShardTarget};
 use crate::table::Table;
 
+/// The way of a request through the shard rules of a table.
+pub(crate) struct ShardChain<'a, R> {
+    pub(crate) table: &'a Table,
+    pub(crate) first: ShardIndex,
+    pub(crate) request: &'a R,
+    /// The time since 1970.
+    pub(crate) now: Duration,
+}
+
 /// The result of routing a request through shard rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardRoute {
@@ -56,23 +65,17 @@ struct PreviousRule {
     at: Duration,
 }
 
-impl Table {
-    /// Follows shard rules, beginning with `first`, to the group of a request. `now` is the time
-    /// since 1970.
+impl<R: RequestView> ShardChain<'_, R> {
+    /// Follows the rules to the group of the request.
     ///
     /// # Errors
     /// If a key is in bytes that must be read first.
     #[inline]
-    pub fn follow<R: RequestView>(
-        &self,
-        first: ShardIndex,
-        request: &R,
-        now: Duration,
-    ) -> Result<ShardRoute, Unread> {
-        let end = self.follow_chain(first, request, now, None)?;
+    pub(crate) fn follow(&self) -> Result<ShardRoute, Unread> {
+        let end = self.end(None)?;
         let previous = match (end.group, unlikely(end.change)) {
-            (Ok(owner), Some(change)) if self.shard(end.rule).stateful.is_none() => {
-                self.previous(first, request, now, owner, change)?
+            (Ok(owner), Some(change)) if self.table.shard(end.rule).stateful.is_none() => {
+                self.previous(owner, change)?
             }
             _ => None,
         };
@@ -83,26 +86,20 @@ impl Table {
         })
     }
 
-    /// Follows shard rules as they are `now`, or as they were just before the time `before`.
+    /// Follows the rules as they are now, or as they were just before the time `before`.
     #[inline]
-    fn follow_chain<R: RequestView>(
-        &self,
-        first: ShardIndex,
-        request: &R,
-        now: Duration,
-        before: Option<Duration>,
-    ) -> Result<ChainEnd, Unread> {
+    fn end(&self, before: Option<Duration>) -> Result<ChainEnd, Unread> {
         let mut end = ChainEnd {
-            rule: first,
+            rule: self.first,
             group: Err(Reject::Unplaced),
             change: None,
         };
         // A valid configuration has neither a longer chain nor a circle. But a mixture of rules
         // from different times might have one.
         for _ in 0..SHARD_CHAIN_MAX {
-            let mut rule = self.shard(end.rule);
+            let mut rule = self.table.shard(end.rule);
             let handover = unlikely(rule.handover.as_ref());
-            if let Some(handover) = handover.filter(|handover| now < handover.until) {
+            if let Some(handover) = handover.filter(|handover| self.now < handover.until) {
                 let at = handover.began;
                 if before.is_some_and(|before| before <= at) {
                     rule = &handover.before;
@@ -110,7 +107,7 @@ impl Table {
                     end.change = Some(PreviousRule { rule: end.rule, at });
                 }
             }
-            match rule.decide(request, |group| self.load(group)) {
+            match rule.decide(self.request, |group| self.table.load(group)) {
                 ShardDecision::To(ShardTarget::Rule(next)) => end.rule = next,
                 ShardDecision::To(ShardTarget::Group(group)) => {
                     end.group = Ok(group);
@@ -126,22 +123,19 @@ impl Table {
         Ok(end)
     }
 
-    /// Returns the group that had the key of a request before its `owner`, if one of the changes in
-    /// open handovers has moved the key. `change` is the latest of them.
+    /// Returns the group that had the key of the request before its `owner`, if one of the changes
+    /// in open handovers has moved the key. `change` is the latest of them.
     #[cold]
-    fn previous<R: RequestView>(
+    fn previous(
         &self,
-        first: ShardIndex,
-        request: &R,
-        now: Duration,
         owner: GroupIndex,
         change: PreviousRule,
     ) -> Result<Option<PreviousGroup>, Unread> {
         let mut latest = Some(change);
         for _ in 0..SHARD_CHAIN_MAX {
             let Some(change) = latest else { break };
-            let end = self.follow_chain(first, request, now, Some(change.at))?;
-            if self.shard(end.rule).stateful.is_some() {
+            let end = self.end(Some(change.at))?;
+            if self.table.shard(end.rule).stateful.is_some() {
                 break;
             }
             match end.group {

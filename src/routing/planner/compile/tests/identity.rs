@@ -116,8 +116,11 @@ fn renamed_listener_keeps_its_socket_limit_and_counters() {
     let ([before, after], registry) = plans([text.clone(), text.replace("'web'", "'www'")]);
     assert!(after.open.is_empty() && after.closed.is_empty());
     let [before, after] = [&before, &after].map(first_listener);
-    assert!(Arc::ptr_eq(&before.gate, &after.gate));
-    assert_eq!(before.rest_account.serial, after.rest_account.serial);
+    assert!(Arc::ptr_eq(&before.clients.gate, &after.clients.gate));
+    assert_eq!(
+        before.fallback.account.serial,
+        after.fallback.account.serial
+    );
     let names: Vec<_> = registry.listeners().map(|entry| entry.name).collect();
     assert_eq!(names, ["www".into()]);
 }
@@ -130,7 +133,7 @@ fn address_that_passes_to_another_listener_keeps_its_socket_but_not_the_limit() 
     let ([_, after], _) = plans([together, apart]);
     assert!(after.open.is_empty() && after.closed.is_empty());
     let [web, api] = [0, 1].map(|slot| after.table.listener(ListenerSlot(slot)).unwrap());
-    assert!(!Arc::ptr_eq(&web.gate, &api.gate));
+    assert!(!Arc::ptr_eq(&web.clients.gate, &api.clients.gate));
 }
 
 #[test]
@@ -174,7 +177,7 @@ fn rate_limits_follow_renames_and_stay_apart_from_those_of_the_old_name() {
             .sites
             .iter()
             .filter_map(|site| site.access.as_deref());
-        let rules = listener.access.iter().chain(of_sites);
+        let rules = listener.clients.access.iter().chain(of_sites);
         let ids = rules.map(|rules| rules.rates()[0].id());
         ids.chain(rate_ids(route(plan, "/a"))).collect()
     };

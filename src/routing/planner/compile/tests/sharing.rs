@@ -347,9 +347,9 @@ fn describe_listeners(table: &Table) -> Vec<String> {
             listener.slot,
             listener.address,
             listener.config.name,
-            listener.has_access_rules,
-            listener.rest_account.serial,
-            listener.has_rules,
+            listener.features.has_access_rules,
+            listener.fallback.account.serial,
+            listener.features.has_rules,
             listener.https_redirects.is_some(),
             listener.tls_by_site.is_some(),
         ));
@@ -403,7 +403,12 @@ fn check_groups(one: &Table, other: &Table) {
             let backends = group.backends.iter().map(|backend| {
                 let tls = backend.tls.as_ref().map(|tls| tls.name.clone());
                 let shared = backend.shared_by.len();
-                let state = (backend.state, backend.weight, &backend.labels, shared);
+                let state = (
+                    backend.withdrawal.state,
+                    backend.weight,
+                    &backend.labels,
+                    shared,
+                );
                 (backend.slot, backend.identity, &backend.address, state, tls)
             });
             let backends: Vec<_> = backends.collect();

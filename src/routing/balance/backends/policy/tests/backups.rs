@@ -9,7 +9,7 @@ use crate::backends::judgement::ProbedLoad;
 fn with_backups(policy: PolicySettings) -> Group {
     changed(policy, &[1; 4], |index, backend| {
         backend.tier = Tier::new((index >= 2).into(), 0);
-        backend.requests_max = Some(10);
+        backend.limits.requests_max = Some(10);
     })
 }
 

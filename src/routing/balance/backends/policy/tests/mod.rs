@@ -16,7 +16,9 @@ use crate::backends::limit::{Limited, QueueLimit};
 use crate::backends::queue::WaitQueue;
 use crate::backends::queue::claim::Fairness;
 use crate::backends::retry_budget::RetryAllowance;
-use crate::table::{Backend, GroupTimeouts, OnDown, Reuse, Tier};
+use crate::table::{
+    Backend, BackendChecks, BackendWithdrawal, FixedLimits, GroupTimeouts, OnDown, Reuse, Tier,
+};
 
 mod adaptive;
 mod backups;
@@ -78,19 +80,14 @@ pub(in super::super) fn changed(
             identity: hash_key(0, format!("b{index}").as_bytes()),
             weight: *weight,
             tier: Tier::REGULAR,
-            state: BackendState::Ready,
-            leaving: LeavingMark::default(),
-            drain: DrainTerms::default(),
+            withdrawal: BackendWithdrawal::new(BackendState::Ready, DrainTerms::default()),
             labels: Vec::new(),
-            check_tls: None,
-            agent_port: None,
+            checks: BackendChecks::default(),
             tls: None,
-            connections_max: None,
-            requests_max: None,
+            limits: FixedLimits::default(),
             stats: stats.clone(),
             load: board.claim(index),
             shared_by: Box::default(),
-            gate: Arc::default(),
             standing: standings.claim(index),
         };
         change(index, &mut backend);

@@ -82,7 +82,7 @@ fn group_of_drawn(policy: PolicySettings, all: &[Drawn]) -> (Group, Vec<impl Dro
     let weights: Vec<u16> = all.iter().map(|drawn| drawn.weight).collect();
     let group = changed(policy, &weights, |index, backend| {
         let drawn = all[index as usize];
-        backend.requests_max = drawn.requests.map(|(max, _)| max);
+        backend.limits.requests_max = drawn.requests.map(|(max, _)| max);
         backend.load.set(WorkerId(0), drawn.in_flight);
         backend.standing.set(drawn.standing);
         if drawn.ejected {
@@ -93,7 +93,13 @@ fn group_of_drawn(policy: PolicySettings, all: &[Drawn]) -> (Group, Vec<impl Dro
     let mut out = Vec::new();
     for (backend, drawn) in group.backends.iter().zip(all) {
         let taken = drawn.requests.map_or(0, |(_, taken)| taken);
-        let take = |_| backend.gate.take(Limited::Requests, u32::MAX).unwrap();
+        let take = |_| {
+            backend
+                .limits
+                .gate
+                .take(Limited::Requests, u32::MAX)
+                .unwrap()
+        };
         out.extend((0..taken).map(take));
     }
     (group, out)
@@ -177,20 +183,20 @@ fn an_exchange_tries_a_bounded_number_of_backends() {
 fn idle_connection_is_used_at_the_connection_limit() {
     for policy in policies() {
         let group = changed(policy, &[1, 1], |_, backend| {
-            backend.connections_max = Some(1)
+            backend.limits.connections_max = Some(1)
         });
         let _out: Vec<_> = group
             .backends
             .iter()
-            .map(|backend| backend.take_connection().unwrap())
+            .map(|backend| backend.limits.take_connection().unwrap())
             .collect();
         let mut state = seeded(1);
         let full = one(&group, &mut state, &AttemptedBackends::NONE);
         assert_eq!(full, Err(NoPick::Full));
-        let gate = &group.backends[1].gate;
+        let gate = &group.backends[1].limits.gate;
         assert_eq!(gate.taken(Limited::Connections), 1);
         assert!(
-            group.backends[1].is_starved(),
+            group.backends[1].limits.is_starved(),
             "other workers should close idle connections"
         );
         let ask = PickRequest {
@@ -204,7 +210,7 @@ fn idle_connection_is_used_at_the_connection_limit() {
 #[test]
 fn a_limit_counts_requests_that_began_before_it_was_set() {
     let group = changed(PolicyKind::RoundRobin, &[1], |_, backend| {
-        backend.requests_max = Some(3);
+        backend.limits.requests_max = Some(3);
         backend.load.set(WorkerId(1), 3);
     });
     let mut state = seeded(1);

@@ -139,10 +139,10 @@ fn state_in_the_table_applies_only_while_the_backend_is_leaving() {
     for policy in policies() {
         for state in [BackendState::Drain, BackendState::Maint] {
             let group = changed(policy, &[1], |_, backend| {
-                (backend.state, backend.leaving) = (state, LeavingMark::new(state));
+                backend.withdrawal = BackendWithdrawal::new(state, DrainTerms::default());
             });
             for is_leaving in [false, true, false] {
-                group.backends[0].leaving.set(is_leaving);
+                group.backends[0].withdrawal.leaving.set(is_leaving);
                 let picked = pick(&group, &mut seeded(1), &ask);
                 assert_eq!(picked.is_err(), is_leaving, "{policy:?}");
                 let stays = sticky_allowed(&group, BackendIndex(0), &ask);
@@ -157,9 +157,9 @@ fn leaving_backend_is_the_last_resort_until_panic_mode_or_fail_open_can_begin() 
     let ask = PickRequest::new(&AttemptedBackends::NONE, 0);
     for fails_open in [false, true] {
         let mut group = changed(PolicyKind::RoundRobin, &[1, 1], |index, backend| {
-            backend.state = [BackendState::Drain, BackendState::Ready][index as usize];
-            backend.leaving = LeavingMark::new(backend.state);
-            backend.leaving.set(true);
+            backend.withdrawal.state = [BackendState::Drain, BackendState::Ready][index as usize];
+            backend.withdrawal.leaving = LeavingMark::new(backend.withdrawal.state);
+            backend.withdrawal.leaving.set(true);
         });
         if fails_open {
             Arc::make_mut(&mut Arc::make_mut(&mut group.config).check).fail_open = true;
@@ -230,7 +230,7 @@ fn sticky_client_leaves_an_ejected_backend_but_not_a_draining_one() {
 #[test]
 fn sticky_client_by_address_keeps_one_substitute_while_its_backend_is_away() {
     let mut group = changed(PolicyKind::RoundRobin, &[1; 5], |_, backend| {
-        backend.requests_max = Some(1);
+        backend.limits.requests_max = Some(1);
     });
     let placements = &mut PlacementCache::default();
     group.sticky = Some(Sticky::by_source(&group.backends, placements));

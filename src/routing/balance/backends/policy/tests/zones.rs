@@ -13,7 +13,7 @@ fn zoned(kind: PolicyKind, zones: &str) -> Group {
     };
     changed(settings, &vec![1; zones.len()], |index, backend| {
         backend.labels = vec![format!("zone={}", &zones[index as usize..][..1]).into()];
-        backend.requests_max = Some(1);
+        backend.limits.requests_max = Some(1);
     })
 }
 
