@@ -250,7 +250,9 @@ const LONG_FUNCTIONS: [(&str, usize); 0] = [];
 const IMPL_FILES_MAX: usize = 2;
 
 /// Types that exceed `IMPL_FILES_MAX`, with their number of files.
-const SCATTERED_TYPES: [(&str, usize); 1] = [
+const SCATTERED_TYPES: [(&str, usize); 2] = [
+    // Its methods lie beside the parts of it that they use.
+    ("balance::Group", 15),
     // The table of all connections. Each protocol adds the operations that involve several entries,
     // next to its private state. With fewer files, these would be free functions that take the
     // table.
@@ -258,14 +260,28 @@ const SCATTERED_TYPES: [(&str, usize); 1] = [
 ];
 
 /// Modules with types that exceed `IMPL_FILES_MAX`.
-const SCATTERED_MODULES: [&str; 3] = ["balance", "config", "sim"];
+const SCATTERED_MODULES: [&str; 2] = ["config", "sim"];
 
 /// Maximum number of fields of a type in `SMALL_TYPE_MODULES`. A type with more has several
 /// parts.
 const FIELDS_MAX: usize = 15;
 
-/// The modules of the control side, and the workers.
-const SMALL_TYPE_MODULES: [&str; 10] = [
+/// Types that exceed `FIELDS_MAX`, with their number of fields.
+const LARGE_TYPES: [(&str, usize); 3] = [
+    (
+        "src/routing/balance/backends/auto_limit/controller.rs::LimitController",
+        17,
+    ),
+    (
+        "src/routing/balance/backends/judgement/url_class.rs::ClassHistory",
+        16,
+    ),
+    ("src/routing/balance/table.rs::Group", 32),
+];
+
+/// The modules of the control side, the workers, and their routing table.
+const SMALL_TYPE_MODULES: [&str; 11] = [
+    "balance",
     "proxy",
     "host",
     "access_log",
@@ -617,7 +633,7 @@ fn types_have_few_fields() {
         }
     }
     assert!(fields.len() > 100, "types not found");
-    let breaches = ratchet(fields.into_iter(), &[], FIELDS_MAX);
+    let breaches = ratchet(fields.into_iter(), &LARGE_TYPES, FIELDS_MAX);
     report(&breaches, "a type may have at most 15 fields");
 }
 
