@@ -1,6 +1,6 @@
 //! The metrics page. Where it shows the same as the admin API, it is made from the same state.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::time::SystemTime;
 
 use strum::VariantArray;
@@ -29,8 +29,8 @@ const BACKEND_BYTES: usize = 1536;
 const GROUP_BYTES: usize = 1024;
 const ROUTE_BYTES: usize = 256;
 
-/// Writes the page in parts. A node that cannot spare the memory for its backends, groups and routes
-/// leaves them out, because its own metrics are needed most when it is full.
+/// Writes the page in parts. A node that cannot spare the memory for its backends, groups and
+/// routes leaves them out, because its own metrics are needed most when it is full.
 pub(super) fn render(sources: &ApiContext, parts: PageParts) {
     let current = sources.node.view.load_full();
     let view = current.as_deref();
@@ -208,7 +208,7 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
 
 fn count_roles(
     group: &Group,
-    briefs: &BTreeMap<BackendSlot, HealthBrief>,
+    briefs: &HashMap<BackendSlot, HealthBrief>,
 ) -> Vec<(&'static str, u64)> {
     let mut counts: Vec<_> = BackendRole::VARIANTS
         .iter()

@@ -1,6 +1,6 @@
 //! Decides when a certificate is ordered, and keeps the state of its order.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -143,7 +143,7 @@ impl Wanted {
 
     /// Whether a certificate has all names.
     pub(super) fn is_complete(&self, certificate: &Certificate) -> bool {
-        let names: BTreeSet<&str> = certificate.names.iter().map(|name| &**name).collect();
+        let names: HashSet<&str> = certificate.names.iter().map(|name| &**name).collect();
         self.names.iter().all(|name| names.contains(&**name))
     }
 

@@ -1,7 +1,7 @@
 //! Keeps the places of certificates if a change of the configuration does not affect them. Most
 //! changes do not, and determining all places takes long with thousands of hosts.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -55,11 +55,11 @@ impl CertificatePlaces {
     /// Reports whether the sites that differ name no new file for the certificates of clients, and
     /// give up none that nothing else names.
     fn cover_client_files(&self, before: &Config, config: &Config) -> bool {
-        let added: BTreeSet<_> = config
+        let added: HashSet<_> = config
             .sites_not_in(before)
             .filter_map(|site| client_files(site.client_auth()?))
             .collect();
-        let removed: BTreeSet<_> = before
+        let removed: HashSet<_> = before
             .sites_not_in(config)
             .filter_map(|site| client_files(site.client_auth()?))
             .collect();

@@ -1,6 +1,6 @@
 //! Certificates whose PEM text is in the configuration itself, not in a file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use weir_config::Secret;
@@ -24,7 +24,7 @@ type ParseOutcome = Result<Arc<Certificate>, Arc<str>>;
 
 /// Parsed certificates, by their places. An unchanged one is not parsed again.
 #[derive(Default)]
-pub(super) struct StoredCache(BTreeMap<Arc<str>, (StoredCertificate, ParseOutcome)>);
+pub(super) struct StoredCache(HashMap<Arc<str>, (StoredCertificate, ParseOutcome)>);
 
 impl StoredCache {
     /// Parses the certificates that are new or have changed, and removes all that are not wanted.
@@ -48,7 +48,7 @@ impl StoredCache {
             let entry = ((*stored).clone(), parsed);
             self.0.insert(Arc::clone(&stored.place), entry);
         }
-        let places: BTreeSet<&str> = wanted.map(|stored| &*stored.place).collect();
+        let places: HashSet<&str> = wanted.map(|stored| &*stored.place).collect();
         let count = self.0.len();
         self.0.retain(|place, _| places.contains(&**place));
         !new.is_empty() || self.0.len() < count

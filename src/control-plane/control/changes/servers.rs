@@ -8,7 +8,7 @@
 //! a server uses the running table and a cursor of its own, so it does not affect the choices of
 //! the workers.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -30,7 +30,7 @@ use crate::handle::Handle;
 pub const WEIGHT_DEFAULT: u64 = 1;
 
 /// Balancing state of the calls that choose a server, by group.
-pub(crate) type ServerPicker = Arc<Mutex<BTreeMap<GroupSlot, PickState>>>;
+pub(crate) type ServerPicker = Arc<Mutex<HashMap<GroupSlot, PickState>>>;
 
 /// The server that would receive the next request.
 #[derive(Clone, Debug, PartialEq, Eq)]

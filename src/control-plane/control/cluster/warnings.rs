@@ -3,7 +3,7 @@
 //! certificates or clocks. Each kind is logged at most once a minute, although each datagram may
 //! cause a warning.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -24,9 +24,9 @@ const HEARD_WITHIN: Duration = Duration::from_secs(10);
 /// The time of the last warning of each kind.
 #[derive(Default)]
 pub(super) struct Warnings {
-    throttles: BTreeMap<&'static str, Throttle<Moment>>,
+    throttles: HashMap<&'static str, Throttle<Moment>>,
     /// The time since which the condition for a warning has held.
-    true_since: BTreeMap<&'static str, Moment>,
+    true_since: HashMap<&'static str, Moment>,
 }
 
 impl Warnings {

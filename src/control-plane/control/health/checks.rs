@@ -6,7 +6,7 @@
 //! sends a PROXY protocol header to a backend, its checks send one too, but without a client's
 //! address. Checks on a port of their own send none.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::pin;
 use std::sync::Arc;
@@ -49,11 +49,11 @@ pub(super) struct HealthCheck {
     /// Whether checks use TLS. `None` means only on the port that gets the traffic.
     uses_tls: Option<bool>,
     /// TLS settings by backend, if there are any.
-    tls: BTreeMap<BackendSlot, Box<BackendTls>>,
+    tls: HashMap<BackendSlot, Box<BackendTls>>,
     /// The Host for all backends, if there is one.
     host: Option<Arc<str>>,
     /// The host names of the backends that have one.
-    names: BTreeMap<BackendSlot, Arc<str>>,
+    names: HashMap<BackendSlot, Arc<str>>,
 }
 
 struct DialogueStep {
@@ -264,11 +264,11 @@ impl HealthCheck {
 }
 
 /// Returns the names by which the backends of a group were found, if its check sends a Host.
-fn host_names(group: &Group) -> BTreeMap<BackendSlot, Arc<str>> {
+fn host_names(group: &Group) -> HashMap<BackendSlot, Arc<str>> {
     if !matches!(group.config.check.kind, CheckKind::Http | CheckKind::Grpc) {
-        return BTreeMap::new();
+        return HashMap::new();
     }
-    let configured: BTreeMap<_, _> = group
+    let configured: HashMap<_, _> = group
         .config
         .backends
         .iter()

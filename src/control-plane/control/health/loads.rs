@@ -5,7 +5,7 @@
 //! Probes do not affect the health of a backend: if it does not respond, there is only less load
 //! data. [`LoadProbeSchedule`] decides how many probes are due and which backends they go to.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ struct ProbeState {
     groups: BTreeMap<GroupSlot, Probed>,
     chance: Xoshiro256PlusPlus,
     running: usize,
-    connections: BTreeMap<BackendSlot, ProbeConnection>,
+    connections: HashMap<BackendSlot, ProbeConnection>,
 }
 
 /// A group whose backends are probed.
@@ -95,7 +95,7 @@ impl LoadProber {
                 groups: BTreeMap::new(),
                 chance: Xoshiro256PlusPlus::seed_from_u64(seed),
                 running: 0,
-                connections: BTreeMap::new(),
+                connections: HashMap::new(),
             }),
             stats: Arc::clone(stats),
             origin: Instant::now(),
@@ -110,7 +110,7 @@ impl LoadProber {
         let changes = table.changed_groups(before.as_deref());
         let previous = changes.clone().filter_map(|change| change.before);
         let mut known = BTreeMap::new();
-        let mut connections = BTreeMap::new();
+        let mut connections = HashMap::new();
         for group in previous.filter(|group| group.config.probe.is_some()) {
             known.extend(asked.groups.remove_entry(&group.slot));
             for backend in &group.backends {

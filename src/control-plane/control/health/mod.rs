@@ -23,7 +23,7 @@ mod status_check;
 pub(crate) mod thread;
 mod udp_listener;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -333,7 +333,7 @@ impl HealthHandle {
 
     /// Returns what backends report about themselves by heartbeat, metrics or agent.
     #[must_use]
-    pub(crate) fn reported_loads(&self) -> BTreeMap<BackendSlot, ReportedStats> {
+    pub(crate) fn reported_loads(&self) -> HashMap<BackendSlot, ReportedStats> {
         let tracker = self.tracker();
         let now = self.now();
         let backends = tracker.table.reporting();

@@ -1,6 +1,6 @@
 //! What the API shows about health: all backends in short, the latest changes, and details.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use weir_balance::backends::judgement::Avoidance;
@@ -41,7 +41,7 @@ impl HealthHandle {
     pub fn briefs<'g>(
         &self,
         groups: impl IntoIterator<Item = &'g Arc<Group>>,
-    ) -> BTreeMap<BackendSlot, HealthBrief> {
+    ) -> HashMap<BackendSlot, HealthBrief> {
         let tracker = self.tracker();
         let table = &tracker.table;
         groups
@@ -77,7 +77,7 @@ impl HealthHandle {
 
     /// Returns the status of every backend.
     #[must_use]
-    pub fn statuses(&self) -> BTreeMap<BackendSlot, HealthStatus> {
+    pub fn statuses(&self) -> HashMap<BackendSlot, HealthStatus> {
         let tracker = self.tracker();
         let backends = tracker.table.backends.iter();
         backends

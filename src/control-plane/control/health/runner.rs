@@ -1,6 +1,6 @@
 //! Drives the timers of the tracker, and performs the checks that it asks for.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct CheckRunner {
     tracker: Arc<SharedTracker>,
     /// The check of each group that has one.
-    checks: Mutex<BTreeMap<GroupSlot, Arc<HealthCheck>>>,
+    checks: Mutex<HashMap<GroupSlot, Arc<HealthCheck>>>,
     /// `None` if this node has no cluster.
     sharing: Option<CheckSharing>,
     /// Notified when something may be due earlier than before.

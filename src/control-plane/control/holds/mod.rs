@@ -15,7 +15,7 @@ mod service;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ pub(crate) enum ReportingRole {
 pub struct HoldStatus {
     pub(crate) report: HoldReport,
     /// When this process has learned of each hold.
-    since: BTreeMap<u64, Instant>,
+    since: HashMap<u64, Instant>,
     /// True while all keys of stateful rules wait.
     pub is_fenced: bool,
     /// The reason why this node cannot report to the others.

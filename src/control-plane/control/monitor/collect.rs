@@ -2,7 +2,7 @@
 //! of the workers, and those of its backends from the counters that every response updates.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -210,7 +210,7 @@ impl Sampler {
     }
 
     /// Records which backends report their load.
-    pub(super) fn note_reports(&mut self, claims: &BTreeMap<BackendSlot, ReportedStats>) {
+    pub(super) fn note_reports(&mut self, claims: &HashMap<BackendSlot, ReportedStats>) {
         let had_claims = std::mem::replace(&mut self.had_claims, !claims.is_empty());
         if !had_claims && claims.is_empty() {
             return;
@@ -226,7 +226,7 @@ impl Sampler {
     pub(super) fn measure(
         &mut self,
         book: &mut MonitorHistory,
-        claims: &BTreeMap<BackendSlot, ReportedStats>,
+        claims: &HashMap<BackendSlot, ReportedStats>,
         now: Moment,
     ) -> NodeStats {
         let listeners = self.listeners.iter().flat_map(PerWorker::iter);
@@ -267,7 +267,7 @@ impl Sampler {
     fn measure_backends(
         &mut self,
         book: &mut MonitorHistory,
-        claims: &BTreeMap<BackendSlot, ReportedStats>,
+        claims: &HashMap<BackendSlot, ReportedStats>,
         passed: Duration,
     ) -> NodeStats {
         let mut responses = 0_u64;

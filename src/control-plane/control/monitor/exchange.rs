@@ -7,7 +7,7 @@
 //!
 //! Each kind has a budget for all receivers together. Backends that exceed it take turns.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub(super) struct StatsExchange {
     /// The time in which each of those that are busy has a turn.
     quick_period: Duration,
     /// The numbers of requests in flight that were last sent, except for zeros, and when.
-    told: BTreeMap<u64, (u32, Moment)>,
+    told: HashMap<u64, (u32, Moment)>,
     busy: SendingOrder,
     /// How often each of these is yet to be sent.
     repeats: BTreeMap<u64, u8>,

@@ -6,7 +6,7 @@
 //! thousands of sites: one that has had no request takes no memory, and one that serves all of its
 //! requests keeps only its latest reading.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,7 +111,7 @@ impl NodeReadings {
 
     fn keep_sites(&mut self, now: Moment) {
         let listeners = self.table.listeners.iter().flatten();
-        let mut names = BTreeMap::new();
+        let mut names = HashMap::new();
         for site in yielding(listeners.flat_map(|listener| listener.sites.iter())) {
             let account = site.account();
             if account.stats.iter().all(|worker| worker.site.is_unused()) {

@@ -5,7 +5,7 @@
 //! The first reads are spread over the interval by the identity of the backend, so that a thousand
 //! backends cause no burst. At most [`PROBES_MAX`] reads run at a time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const TURN: Duration = Duration::from_millis(50);
 /// The backends to read, with their settings and due times.
 #[derive(Default)]
 pub(super) struct ScrapePlan {
-    pub(super) targets: BTreeMap<BackendSlot, ScrapeTarget>,
+    pub(super) targets: HashMap<BackendSlot, ScrapeTarget>,
     due: BTreeSet<(Moment, BackendSlot)>,
     running: usize,
 }
@@ -57,7 +57,7 @@ impl ScrapePlan {
         now: Moment,
     ) {
         let previous = changes.clone().filter_map(|change| change.before);
-        let mut before = BTreeMap::new();
+        let mut before = HashMap::new();
         for backend in previous.flat_map(|group| &group.backends) {
             if let Some(target) = self.targets.remove(&backend.slot) {
                 self.due.remove(&(target.due, backend.slot));

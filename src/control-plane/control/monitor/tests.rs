@@ -33,8 +33,8 @@ fn followed(monitor: &Monitor) -> String {
     let history: Vec<_> = history.map(|(key, it)| (key, &it.place)).collect();
     let told = &state.telling.all.keys;
     let scraped = state.scraped.targets.iter();
-    let scraped: Vec<_> = scraped
-        .map(|(slot, target)| (slot, &target.address, &target.scrape))
+    let scraped: BTreeMap<_, _> = scraped
+        .map(|(slot, target)| (slot, (&target.address, &target.scrape)))
         .collect();
     format!("{backends:?} {history:?} {told:?} {scraped:?}")
 }

@@ -5,7 +5,7 @@
 //! the same. `/v1/monitor`, `/v1/status`, the dashboard and `weir top` contain the result,
 //! [`SystemTraffic`], unchanged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use weir_cluster::{Durations, Moment, TrafficMessage};
@@ -20,7 +20,7 @@ use super::history::BELIEVED_FOR;
 #[derive(Default)]
 pub(super) struct ClusterTraffic {
     /// The newest report of each node, this one included, with its time.
-    reports: BTreeMap<Arc<str>, (TrafficMessage, Moment)>,
+    reports: HashMap<Arc<str>, (TrafficMessage, Moment)>,
 }
 
 impl ClusterTraffic {

@@ -1,6 +1,6 @@
 //! Tells the workers which rules to count, takes their counts, and makes this node's reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ impl<'s> KeyCounting<'s> {
 
         self.rules.retain(|id, _| wanted.contains_key(id));
         let groups = table.groups.iter().map(|group| (group.slot, &group.name));
-        let names: BTreeMap<GroupSlot, &Arc<str>> = groups.collect();
+        let names: HashMap<GroupSlot, &Arc<str>> = groups.collect();
         let mut pause = COLLECT_EVERY;
         let mut reports = Vec::new();
         for (id, rule) in wanted {
@@ -166,9 +166,9 @@ impl CountedRule {
     fn reports(
         &mut self,
         rule: ShardRuleId,
-        names: &BTreeMap<GroupSlot, &Arc<str>>,
+        names: &HashMap<GroupSlot, &Arc<str>>,
     ) -> Vec<GroupKeyReport> {
-        let existing: BTreeSet<&Arc<str>> = names.values().copied().collect();
+        let existing: HashSet<&Arc<str>> = names.values().copied().collect();
         let earlier = self.groups.iter().filter(|name| existing.contains(name));
         let mut loads: BTreeMap<Arc<str>, GroupKeys> = earlier
             .map(|name| (Arc::clone(name), GroupKeys::default()))

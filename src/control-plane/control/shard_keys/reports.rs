@@ -1,6 +1,6 @@
 //! The latest reports of all nodes on the rules that are counted, and their sum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub(super) const REPORTED_GROUPS_MAX: usize = 1024;
 type NodeReports = BTreeMap<Arc<str>, (GroupKeyReport, Moment)>;
 
 #[derive(Default)]
-pub(super) struct KeyReports(BTreeMap<ShardRuleId, BTreeMap<Arc<str>, NodeReports>>);
+pub(super) struct KeyReports(HashMap<ShardRuleId, HashMap<Arc<str>, NodeReports>>);
 
 impl KeyReports {
     /// Sets the rules on which reports are kept, and drops old reports.

@@ -5,7 +5,7 @@
 //! changed meanwhile, it begins a handover, and no node makes a round until that is over and an
 //! interval old. So a rule is written at most once in each interval.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) struct AutoRounds<'s> {
     service: &'s ShardKeyService,
     handle: &'s Handle,
     cluster: Option<&'s ClusterHandle>,
-    rules: BTreeMap<Arc<str>, Rebalancer>,
+    rules: HashMap<Arc<str>, Rebalancer>,
 }
 
 impl<'s> AutoRounds<'s> {
@@ -42,7 +42,7 @@ impl<'s> AutoRounds<'s> {
             service,
             handle,
             cluster,
-            rules: BTreeMap::new(),
+            rules: HashMap::new(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Reads every file that a configuration names, so that `weir check` finds what is missing or
 //! unusable before a start or a reload does.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 
@@ -224,7 +224,7 @@ impl NamedFiles {
 
     fn token_keys(&mut self, config: &Config) {
         // Sites share the login of the defaults.
-        let mut seen = BTreeSet::new();
+        let mut seen = HashSet::new();
         for site in &config.sites {
             let issuers = site.logins().flat_map(|login| match login {
                 Authentication::Jwt(issuers) => &issuers.0[..],

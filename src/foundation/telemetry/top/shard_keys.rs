@@ -20,7 +20,7 @@ const SLOT_BYTES: usize = size_of::<u32>();
 const _: () = assert!(SLOT_BYTES + WHOLE_KEY_BYTES_MAX < KEY_BYTES_MAX);
 
 /// Identifies a shard rule in all tables and on all nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShardRuleId(pub u64);
 
 impl ShardRuleId {

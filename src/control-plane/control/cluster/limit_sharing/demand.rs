@@ -1,6 +1,6 @@
 //! Turns the requests that wait for a group into requests for the slots of its scarce limits.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::task::{Wake, Waker};
 use std::time::Duration;
@@ -149,7 +149,7 @@ impl ScarceGroup {
         let was_waiting = self.search.is_some();
         let search = self.search.unwrap_or(SlotSearch::new(now));
         self.search = (waiting > 0).then_some(search);
-        let mut sessions = BTreeSet::new();
+        let mut sessions = HashSet::new();
         let mut unbound = 0;
         if waiting > 0 {
             for subqueue in self.queue.subqueues() {

@@ -1,6 +1,6 @@
 //! The result of a lookup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ impl DnsAnswer {
         let (DnsAnswer::Targets(targets), DnsAnswer::Targets(next)) = (self, next) else {
             return BTreeSet::new();
         };
-        let denied: BTreeSet<_> = next
+        let denied: HashSet<_> = next
             .iter()
             .filter(|target| target.addresses.is_empty())
             .map(target_key)

@@ -2,7 +2,7 @@
 //! process inherits.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -88,7 +88,7 @@ impl NameStates {
     /// Forgets all names but these.
     pub(super) fn follow(&self, questions: &[Question]) {
         let mut states = self.0.lock();
-        let followed: BTreeSet<_> = questions.iter().collect();
+        let followed: HashSet<_> = questions.iter().collect();
         states.retain(|question, _| followed.contains(question));
     }
 
