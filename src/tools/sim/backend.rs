@@ -1,6 +1,6 @@
 //! A simulated backend and what affects it: contention, failures, a cold start.
 
-use super::scenario::BackendBatch;
+use super::scenario::{BackendBatch, Delay};
 use super::server::SimulatedServer;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,6 +22,8 @@ pub(super) struct SimulatedBackend {
     pub(super) behaviour: Behaviour,
     /// The factor for speed and capacity during a failure.
     pub(super) slow: f64,
+    /// The delay during a failure, and when it began.
+    pub(super) delay: Option<(Delay, f64)>,
     /// The factor for capacity alone during a failure.
     pub(super) shrunk: f64,
     /// The factor for speed and capacity during contention; `None` without contention.
@@ -39,6 +41,7 @@ impl SimulatedBackend {
             like: *like,
             behaviour: Behaviour::Well,
             slow: 1.0,
+            delay: None,
             shrunk: 1.0,
             contended: None,
             warm: 1.0,
@@ -75,6 +78,18 @@ impl SimulatedBackend {
         self.warm = cold + (1.0 - cold) * share;
         self.apply_factors(now);
         share < 1.0
+    }
+
+    /// Returns the seconds that a request of mean size waits, by its URL class and its key.
+    pub(super) fn delay_for(&self, url: usize, key: u64, now: f64) -> f64 {
+        let Some((delay, began)) = self.delay else {
+            return 0.0;
+        };
+        let rank = (key >> 32) as f64 / (1_u64 << 32) as f64;
+        if rank >= delay.clients || delay.url.is_some_and(|only| only != url) {
+            return 0.0;
+        }
+        delay.by * ((now - began) / delay.ramp).min(1.0)
     }
 
     pub(super) fn is_full(&self) -> bool {

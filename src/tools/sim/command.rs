@@ -12,11 +12,12 @@ use std::thread;
 use parking_lot::Mutex;
 
 use crate::replay::{self, Replay};
-use crate::scenario::{self, Conversations, KeyScenario, Scenario};
+use crate::scenario::{self, Conversations, KeyScenario, Scenario, Scoreboard};
+use crate::scoreboard::{self, Comparison};
 use crate::summary::{self, Row};
 use crate::{Entrant, RunResult, RunSettings, conversations, plot, rebalancing};
 use weir_cli::{Exit, Sim, output, stderr};
-use weir_config::Config;
+use weir_config::{Config, ConfigErrors};
 
 /// Runs the simulations requested on the command line.
 #[must_use]
@@ -53,6 +54,10 @@ fn run_all(sim: &Sim) -> Result<(), SimulationFailure> {
         let mut scenario = prepared(sim, path)?;
         if let Some(settings) = &scenario.conversations {
             report_conversations(sim, &scenario, settings)?;
+            continue;
+        }
+        if let Some(settings) = &scenario.scoreboard {
+            report_scoreboard(sim, &scenario, settings)?;
             continue;
         }
         let replay = replayed(sim, &mut scenario)?;
@@ -92,6 +97,50 @@ fn report_conversations(
     } else {
         show(&conversations::table(scenario, &rows))
     }
+}
+
+/// Runs a scenario with `[scoreboard]`, and prints its results.
+fn report_scoreboard(
+    sim: &Sim,
+    scenario: &Scenario,
+    settings: &Scoreboard,
+) -> Result<(), SimulationFailure> {
+    let has_output = sim.csv.is_some() || sim.svg.is_some() || sim.jsonl || sim.markdown;
+    if has_output || sim.replay.is_some() || sim.duration.is_some() {
+        let what = "a scenario with [scoreboard] takes only --seed, --seeds, --policy and --jobs";
+        return Err((Exit::Usage, what.to_owned()));
+    }
+    if scenario.entrants.len() != 2 {
+        let what = "a scoreboard needs two entrants: with the mechanism, and without it";
+        return Err((Exit::Config, format!("{}: {what}", scenario.name)));
+    }
+    let seeds = (scenario.seed..=u64::MAX).take(scenario.seeds as usize);
+    let sites: Vec<_> = settings
+        .incidents
+        .iter()
+        .flat_map(|&incident| seeds.clone().map(move |seed| (incident, seed)))
+        .collect();
+    let invalid = |errors: ConfigErrors| (Exit::Config, errors.to_string());
+    let runs = side_by_side(&sites, sim.jobs, |&(incident, seed)| {
+        Comparison::run(scenario, incident, seed)
+    });
+    let runs = runs
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(invalid)?;
+    let worst: Vec<&Comparison> = runs
+        .chunks(scenario.seeds as usize)
+        .filter_map(|same| {
+            same.iter()
+                .min_by(|one, other| one.gain().total_cmp(&other.gain()))
+        })
+        .collect();
+    let searched = side_by_side(&worst, sim.jobs, |run| run.search(scenario, settings));
+    let searched = searched
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(invalid)?;
+    show(&scoreboard::table(scenario, &runs, &searched))
 }
 
 fn cannot(what: &str, path: &Path, error: &io::Error) -> SimulationFailure {
@@ -244,7 +293,7 @@ fn compare(
     }
     let mut outcomes = match csv {
         Some(csv) => one_by_one(&runs, csv)?.into_iter(),
-        None => side_by_side(&runs, jobs).into_iter(),
+        None => side_by_side(&runs, jobs, |run| run.run(None)).into_iter(),
     };
     Ok(scenario
         .entrants
@@ -275,7 +324,11 @@ fn one_by_one(
     Ok(outcomes)
 }
 
-fn side_by_side(runs: &[RunSettings<'_>], jobs: Option<usize>) -> Vec<RunResult> {
+fn side_by_side<T: Sync, R: Send>(
+    runs: &[T],
+    jobs: Option<usize>,
+    execute: impl Fn(&T) -> R + Sync,
+) -> Vec<R> {
     let threads = jobs
         .unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from))
         .clamp(1, runs.len().max(1));
@@ -289,7 +342,7 @@ fn side_by_side(runs: &[RunSettings<'_>], jobs: Option<usize>) -> Vec<RunResult>
                     let Some(run) = runs.get(number) else {
                         return;
                     };
-                    let outcome = run.run(None);
+                    let outcome = execute(run);
                     let mut done = done.lock();
                     done.push((number, outcome));
                 }

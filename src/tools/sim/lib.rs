@@ -21,6 +21,7 @@ mod reports;
 mod rivals;
 mod rng;
 pub mod scenario;
+mod scoreboard;
 mod server;
 pub mod summary;
 #[cfg(test)]

@@ -63,6 +63,8 @@ pub struct FinishedRequest {
     /// The last backend that the request was sent to.
     pub backend: Option<u32>,
     pub retries: u8,
+    /// Seconds until it was sent to that backend.
+    pub waited: f64,
     /// Seconds until the head of the response.
     pub took: f64,
     /// The reason, if the request failed.
@@ -138,6 +140,8 @@ pub struct RunResult {
     /// Share of its own cores that each backend used.
     pub utilisation: Vec<f64>,
     pub weights: Vec<u16>,
+    /// The last time at which a node had an adaptive limit.
+    pub limited_until: Option<f64>,
 }
 
 /// The longest duration that is recorded exactly: an hour, in microseconds.
@@ -174,6 +178,7 @@ impl RunResult {
             kinds: Vec::new(),
             utilisation: Vec::new(),
             weights,
+            limited_until: None,
         }
     }
 

@@ -20,7 +20,6 @@ use serde::Deserialize;
 use weir_base::time::date;
 
 use super::scenario::BackendBatch;
-use super::server::Discipline;
 use super::world::ReplayedRequest;
 
 /// The traffic and backends derived from a log.
@@ -259,17 +258,9 @@ fn fit(entries: &[Entry], backend: usize, most: u32) -> Fit {
 fn like(fit: &Fit, typical: f64) -> BackendBatch {
     let speed = typical / fit.base;
     BackendBatch {
-        zone: 0,
-        count: 1,
-        weight: 1,
         capacity: fit.capacity * speed,
-        room: 1.0,
         speed,
-        discipline: Discipline::Sharing,
-        jobs_max: None,
-        requests_max: None,
-        contention: None,
-        cold: None,
+        ..BackendBatch::default()
     }
 }
 

@@ -40,6 +40,8 @@ enum Event {
     Response(Job, u16),
     /// Contention of a backend begins or ends.
     Antagonist(u32),
+    /// The delay of a job is over, and it needs a core for this work.
+    Computes(Job, f64),
     /// An upgraded connection is closed.
     Closes(Job),
     Fails(usize),
@@ -99,6 +101,8 @@ struct Request {
     has_head: bool,
     /// Whether the backend is working on the request.
     working: bool,
+    /// Whether that work has yet to begin, so that the server does not have the job.
+    is_delayed: bool,
     worker: u16,
     node: u32,
     balancer: u32,

@@ -21,6 +21,8 @@ pub struct BackendBatch {
     pub speed: f64,
     /// The scheduling of jobs on the cores.
     pub discipline: Discipline,
+    /// Whether it stops working on a request whose client has left.
+    pub cancels: bool,
     /// Maximum number of jobs; a further one is rejected with 503 at once.
     pub jobs_max: Option<usize>,
     /// Maximum number of concurrent requests from the balancer (`requests_max`).
@@ -29,6 +31,25 @@ pub struct BackendBatch {
     pub contention: Option<Contention>,
     /// Cold start: the initial speed factor, and the seconds until full speed.
     pub cold: Option<(f64, f64)>,
+}
+
+impl Default for BackendBatch {
+    fn default() -> BackendBatch {
+        BackendBatch {
+            count: 1,
+            weight: 1,
+            zone: 0,
+            capacity: 1.0,
+            room: 1.0,
+            speed: 1.0,
+            discipline: Discipline::Sharing,
+            cancels: false,
+            jobs_max: None,
+            requests_max: None,
+            contention: None,
+            cold: None,
+        }
+    }
 }
 
 impl BackendBatch {
@@ -75,6 +96,8 @@ pub struct Outage {
 pub enum OutageKind {
     /// Connections are refused, and requests in flight are lost.
     Crash,
+    /// Requests wait for something else, such as a database.
+    Delay(Delay),
     /// The backend responds without doing any work: with errors, or with a default page.
     Errors {
         status: u16,
@@ -99,6 +122,20 @@ pub enum OutageKind {
     },
 }
 
+/// A wait before the work of a request. It holds a worker of a backend with a queue, but uses no
+/// core of one that shares them.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Delay {
+    /// The seconds that a request of mean size waits.
+    pub by: f64,
+    /// The seconds until it has grown to that.
+    pub ramp: f64,
+    /// The only URL class that waits.
+    pub url: Option<usize>,
+    /// The share of the clients whose requests wait.
+    pub clients: f64,
+}
+
 /// The affected backends or nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Who {
@@ -119,6 +156,7 @@ pub(super) fn read_backends(section: &mut Section<'_, '_>) -> BackendBatch {
         room: section.number("room", 0.001..=1000.0).unwrap_or(1.0),
         speed: section.number("speed", 0.001..=1000.0).unwrap_or(1.0),
         discipline: section.word("discipline").unwrap_or(Discipline::Sharing),
+        cancels: section.boolean("cancels").unwrap_or(false),
         jobs_max: max_if(section, "jobs_max"),
         requests_max: max_if(section, "requests_max"),
         contention: section.section("contention", read_contention),
@@ -145,6 +183,7 @@ pub(super) fn read_failure(section: &mut Section<'_, '_>, backends: usize) -> Ou
     #[strum(serialize_all = "lowercase")]
     enum OutageWord {
         Crash,
+        Delay,
         Errors,
         Hang,
         Node,
@@ -153,6 +192,12 @@ pub(super) fn read_failure(section: &mut Section<'_, '_>, backends: usize) -> Ou
     }
     let kind = match section.word("kind").unwrap_or(OutageWord::Crash) {
         OutageWord::Crash => OutageKind::Crash,
+        OutageWord::Delay => OutageKind::Delay(Delay {
+            by: section.time("by").unwrap_or(1.0),
+            ramp: section.time("ramp").unwrap_or(0.0),
+            url: section.count("url", 0..=63),
+            clients: section.number("clients", 0.0..=1.0).unwrap_or(1.0),
+        }),
         OutageWord::Errors => OutageKind::Errors {
             status: section.count("status", 200..=599).unwrap_or(503) as u16,
             after: section.time("after").unwrap_or(0.001),

@@ -18,8 +18,8 @@ pub struct RequestKind {
     /// The status with which a healthy backend responds.
     pub status: u16,
     pub response: ResponseShape,
-    /// Seconds after which a client without a response leaves. Its backend does not notice that,
-    /// and finishes the work.
+    /// Seconds after which a client without a response leaves. Its backend finishes the work,
+    /// unless it `cancels`.
     pub patience: Option<f64>,
     /// The number of times a client retries a failed request. Only the last result is recorded.
     pub retries: usize,
@@ -82,7 +82,7 @@ pub enum ResponseShape {
 
 impl RequestKind {
     /// Returns the kind of the requests that `[traffic]` and `[work]` describe.
-    pub(super) fn ordinary(work: Work, patience: Option<f64>) -> RequestKind {
+    pub(crate) fn ordinary(work: Work, patience: Option<f64>) -> RequestKind {
         RequestKind {
             name: "ordinary".to_owned(),
             arrivals: Arrivals::Rest,

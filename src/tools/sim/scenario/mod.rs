@@ -7,16 +7,18 @@ mod hot_keys;
 mod kinds;
 mod policies;
 mod read;
+mod scoreboard;
 mod section;
 mod traffic;
 
 pub use conversations::{Conversations, Starts};
-pub use fleet::{BackendBatch, Contention, Outage, OutageKind, Who};
+pub use fleet::{BackendBatch, Contention, Delay, Outage, OutageKind, Who};
 pub use group::Settings;
 pub use hot_keys::{KeyAttack, KeyScenario};
 pub use kinds::{Arrivals, RequestKind, ResponseShape};
 pub use policies::{Chooser, Entrant, RivalKind};
 pub use read::load;
+pub use scoreboard::{Incident, Scoreboard};
 pub use traffic::{Burst, Traffic, TrafficPhase};
 
 /// Everything a run depends on, except the seed and the policy.
@@ -36,6 +38,8 @@ pub struct Scenario {
     pub traffic: Traffic,
     /// Conversations with backends that have caches, instead of `traffic`.
     pub conversations: Option<Conversations>,
+    /// Generated sites, instead of `traffic`, `backends` and `failures`.
+    pub scoreboard: Option<Scoreboard>,
     /// Backends in order.
     pub backends: Vec<BackendBatch>,
     pub failures: Vec<Outage>,

@@ -6,7 +6,8 @@ use weir_config::{ConfigErrors, Source};
 
 use super::kinds::FleetSize;
 use super::section::Section;
-use super::{LoadView, Nodes, Scenario, Settings, conversations, fleet, policies, traffic};
+use super::{LoadView, Nodes, Scenario, Settings};
+use super::{conversations, fleet, policies, scoreboard, traffic};
 use crate::rng::Work;
 
 /// Reads a scenario. `file_name` is only used in error messages.
@@ -29,7 +30,12 @@ fn read(section: &mut Section<'_, '_>, plain: &toml::Table) -> Scenario {
     let work = section
         .section("work", read_work)
         .unwrap_or(Work::Exponential { mean: 0.01 });
-    let backends = section.sections("backends", fleet::read_backends);
+    let scoreboard = section.section("scoreboard", scoreboard::read);
+    let backends = match scoreboard {
+        // It stands in for the generated ones while the keys of the group are checked.
+        Some(_) => vec![fleet::BackendBatch::default()],
+        None => section.sections("backends", fleet::read_backends),
+    };
     if backends.is_empty() {
         let fix = "add a [[backends]] section";
         section.error("no backends are defined", fix);
@@ -58,6 +64,7 @@ fn read(section: &mut Section<'_, '_>, plain: &toml::Table) -> Scenario {
         nodes,
         traffic: traffic::Traffic::default(),
         conversations: conversations::read(section),
+        scoreboard,
         backends,
         failures: Vec::new(),
         settings: Settings::default(),
@@ -80,7 +87,7 @@ fn complete(
     };
     match section.section("traffic", |section| traffic::read(section, work, size)) {
         Some(traffic) => scenario.traffic = traffic,
-        None if scenario.conversations.is_some() => {}
+        None if scenario.conversations.is_some() || scenario.scoreboard.is_some() => {}
         None => section.error("no traffic", "write a section [traffic]"),
     }
     scenario.failures = section.sections("failure", |section| {

@@ -110,7 +110,7 @@ impl World<'_> {
         if request.number != number || !request.open || request.has_head {
             return;
         }
-        let working = request.working;
+        let working = self.keeps_working(id);
         let group = self.balancers[request.balancer as usize].group();
         if !group.queue.waiting.is_empty() {
             let claim = request.claim(group);
@@ -127,6 +127,13 @@ impl World<'_> {
             self.leave(id);
             self.over(id, Some(Failed::ClientLeft));
         }
+    }
+
+    /// Reports whether a backend will finish its work on a request even if the client leaves.
+    pub(super) fn keeps_working(&self, id: u32) -> bool {
+        let request = &self.requests[id as usize];
+        let backend = request.backend.map(|index| &self.backends[index.index()]);
+        request.working && backend.is_some_and(|backend| !backend.like.cancels)
     }
 
     /// Records that the response to a request is no longer awaited.

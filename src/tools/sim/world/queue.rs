@@ -90,6 +90,7 @@ impl World<'_> {
     /// Lets a request whose client has left keep its places, as a worker does. A backend that is
     /// working on it responds in the end; any other closes the connection.
     pub(super) fn keep_places(&mut self, id: u32) {
+        let keeps_working = self.keeps_working(id);
         let now_micros = self.micros();
         let request = &mut self.requests[id as usize];
         let balancer = &mut self.balancers[request.balancer as usize];
@@ -108,7 +109,7 @@ impl World<'_> {
         if let Some(permits) = work.take_trusted_permits() {
             balancer.upkeep.hold(permits);
         }
-        if request.working {
+        if keeps_working {
             request.abandoned = Some(work);
             let end = self.now + AbandonedWork::HELD_MAX.as_secs_f64();
             self.events.add(end, Event::WorkExpires(id, request.number));

@@ -17,7 +17,7 @@ use crate::backend::Behaviour;
 use crate::outcome::{Failed, FinishedRequest};
 use crate::rivals::Sight;
 use crate::scenario::{Arrivals, ResponseShape};
-use crate::server::Job;
+use crate::server::{Discipline, Job};
 
 /// Time in which a full backend rejects a request, in seconds.
 const FULL: f64 = 0.0005;
@@ -109,7 +109,8 @@ impl World<'_> {
     pub(super) fn profile(&self, id: u32) -> RequestProfile {
         let request = &self.requests[id as usize];
         let kind = self.request_kind(id);
-        let client = if kind.keys.is_some() || kind.proxied {
+        let has_few_keys = self.scenario.scoreboard.is_some();
+        let client = if kind.keys.is_some() || kind.proxied || has_few_keys {
             request.key
         } else if let Arrivals::Clients { .. } = kind.arrivals {
             !((request.kind as u64) << 32 | request.client as u64)
@@ -200,10 +201,35 @@ impl World<'_> {
                     let at = self.now + self.kinds.between(0.0, wait);
                     return self.events.add(at, Event::Response(job, kind.status));
                 }
-                there.server.add(self.now, job, work);
-                self.requests[id as usize].working = true;
+                let request = &mut self.requests[id as usize];
+                request.working = true;
+                let delay =
+                    there.delay_for(kind.url.unwrap_or(request.kind), request.key, self.now)
+                        * (request.work / kind.work.mean()).sqrt();
+                if delay > 0.0 && there.like.discipline == Discipline::Sharing {
+                    request.is_delayed = true;
+                    return self
+                        .events
+                        .add(self.now + delay, Event::Computes(job, work));
+                }
+                there.server.add(self.now, job, work + delay);
                 self.reschedule(backend);
             }
+        }
+    }
+
+    /// Begins the work on a request whose delay is over.
+    pub(super) fn compute(&mut self, job: Job, work: f64) {
+        let request = &mut self.requests[job.request as usize];
+        if let Some(backend) = request.last
+            && request.generation == job.generation
+            && request.working
+        {
+            request.is_delayed = false;
+            self.backends[backend as usize]
+                .server
+                .add(self.now, job, work);
+            self.reschedule(backend as usize);
         }
     }
 
@@ -310,8 +336,10 @@ impl World<'_> {
         };
         request.generation = request.generation.wrapping_add(1);
         let working = std::mem::take(&mut request.working);
+        let is_delayed = std::mem::take(&mut request.is_delayed);
         if let Some(index) = self.release_backend(id)
             && working
+            && !is_delayed
         {
             self.backends[index.index()].server.abandon(self.now, job);
             self.reschedule(index.index());
@@ -393,6 +421,7 @@ impl World<'_> {
                 balancer: request.balancer,
                 backend: request.last,
                 retries: request.attempts.retries(),
+                waited: request.handed - request.arrived,
                 took,
                 failed,
             });

@@ -121,6 +121,7 @@ impl World<'_> {
             }
             Event::Upkeep => self.run_upkeep(),
             Event::WorkExpires(id, number) => self.expire_work(id, number),
+            Event::Computes(job, work) => self.compute(job, work),
             Event::Closes(job) => {
                 if World::is_alive(&self.requests, job) {
                     self.complete(job.request);
@@ -245,7 +246,14 @@ impl World<'_> {
 
     fn tick(&mut self) {
         let now = self.moment();
+        let now_micros = self.micros();
         for balancer in &mut self.balancers {
+            if let Some(limit) = &balancer.group().auto_limit {
+                limit.advance(now_micros);
+                if limit.active().is_some() {
+                    self.outcome.limited_until = Some(self.now);
+                }
+            }
             for check in balancer.tracker.turn(now) {
                 // A new registry numbers the backends in their order, so a slot is an index here.
                 let result = match self.backends[check.slot.index()].behaviour {
@@ -310,6 +318,7 @@ impl World<'_> {
         for &one in &who {
             match failure.kind {
                 OutageKind::Crash => self.crash(one),
+                OutageKind::Delay(delay) => self.backends[one].delay = Some((delay, self.now)),
                 OutageKind::Errors {
                     status,
                     after,
@@ -353,6 +362,7 @@ impl World<'_> {
                     self.backends[one].restart(self.now);
                     self.warms(one);
                 }
+                OutageKind::Delay(_) => self.backends[one].delay = None,
                 OutageKind::Errors { .. } | OutageKind::Hang => {
                     self.backends[one].behaviour = Behaviour::Well;
                 }
