@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
+use weir_balance::backends::auto_limit::AutoLimit;
 use weir_balance::backends::availability::{AvailabilityBoard, GroupStanding};
 use weir_balance::backends::breaker::CircuitBreaker;
 use weir_balance::backends::judgement::{GroupHistory, Norms};
@@ -24,7 +25,8 @@ use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::route::matcher::{Destination, PathRule, RouteRule, RouteSet};
 use weir_balance::route::shard::key::Plain;
 use weir_balance::table::{
-    Backend, BackendChecks, BackendState, BackendWithdrawal, FixedLimits, Group, GroupTimeouts,
+    AttemptRules, Backend, BackendChecks, BackendState, BackendWithdrawal, FixedLimits, Group,
+    GroupCapacity, GroupJudgement, GroupParts, GroupPlacement, GroupTimeouts, GroupTransport,
     OnDown, Reuse, Tier,
 };
 use weir_base::drain::DrainTerms;
@@ -116,40 +118,50 @@ fn group(policy: PolicySettings, backends: u32) -> Group {
     let (whole, placements) = (LoadBoard::new(WORKERS).claim(0), &mut Default::default());
     let total = backends.iter().map(|backend| backend.load.in_flight());
     whole.set(WorkerId(0), total.sum());
-    Group {
-        config: Arc::default(),
+    Group::new(GroupParts {
         slot: GroupSlot(0),
+        config: Arc::default(),
         name: Arc::from("app"),
         required: Arc::default(),
         policy: Policy::new(policy, &backends, &board, &standings, placements),
+        placement: GroupPlacement {
+            key_seed: 1,
+            hash_on: None,
+            prefixes: None,
+            sticky: None,
+        },
+        capacity: GroupCapacity {
+            queue: no_queue(),
+            breaker: CircuitBreaker::default(),
+            auto_limit: Arc::new(AutoLimit::new(&WaitQueue::default())),
+        },
+        judgement: GroupJudgement {
+            norm: Norms::new(WORKERS).claim(0),
+            history: GroupHistory::default(),
+            outlier: Arc::default(),
+        },
+        transport: GroupTransport {
+            connection: Default::default(),
+            http2: None,
+            proxy_protocol: None,
+            rules: None,
+            idle_connections_max: 8,
+            reuse: Reuse::Always,
+            on_down: OnDown::Keep,
+            legacy_responses: false,
+            head_bytes_max: 16384,
+        },
+        attempts: AttemptRules {
+            timeouts: GroupTimeouts::default(),
+            retries_max: 2,
+            retry: Arc::default(),
+            retry_allowance: RetryAllowance::default(),
+            hedge: None,
+        },
         backends,
         load: whole,
-        history: GroupHistory::default(),
-        norm: Norms::new(WORKERS).claim(0),
-        http2: None,
-        proxy_protocol: None,
-        rules: None,
-        connection: Default::default(),
-        key_seed: 1,
-        timeouts: GroupTimeouts::default(),
-        retries_max: 2,
-        idle_connections_max: 8,
-        reuse: Reuse::Always,
-        on_down: OnDown::Keep,
-        legacy_responses: false,
-        head_bytes_max: 16384,
-        hash_on: None,
-        prefixes: None,
-        sticky: None,
-        queue: no_queue(),
-        outlier: Arc::default(),
-        retry: Arc::default(),
-        retry_allowance: RetryAllowance::default(),
-        hedge: None,
-        breaker: CircuitBreaker::default(),
-        auto_limit: None,
         standing: GroupStanding::default(),
-    }
+    })
 }
 
 fn route(c: &mut Criterion) {

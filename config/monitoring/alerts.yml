@@ -65,7 +65,7 @@ groups:
           summary: "{{ $value }} backends of {{ $labels.group }} on {{ $labels.instance }} pass the check that selects the primary"
           action: "Their data may diverge. Take all but one out with weir ctl backend maint."
       - alert: WeirSessionsMove
-        expr: sum without (reason) (increase(weir_group_session_moves_total{reason=~"down|suspended|gone"}[2m])) >= 10
+        expr: sum without (reason) (increase(weir_group_session_moves_total{reason=~"down|ejected|suspended|gone"}[2m])) >= 10
         for: 10m
         labels: {severity: ticket}
         annotations:
@@ -97,8 +97,8 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "group {{ $labels.group }} on {{ $labels.instance }} is in panic mode: too few backends are healthy, so ejected ones get traffic as well"
-          action: "Most backends were ejected for failing requests: the dashboard shows why. Without panic_threshold, only healthy backends get traffic."
+          summary: "group {{ $labels.group }} on {{ $labels.instance }} is in panic mode: no backend works, so ejected ones get traffic as well"
+          action: "All backends fail, hang or are out of service: weir ctl backend list shows why."
       - alert: WeirBackendDown
         expr: >-
           (sum by (instance, group) (weir_group_backends{status="down"}) - sum by (instance, group) (weir_group_roles{role="replica"})
@@ -115,6 +115,13 @@ groups:
         annotations:
           summary: "requests to group {{ $labels.group }} on {{ $labels.instance }} are queued"
           action: "The backends are at their limit: requests_max or capacity is too low, or backends are missing."
+      - alert: WeirGroupBehind
+        expr: weir_group_backlog{phase="behind"} == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "group {{ $labels.group }} on {{ $labels.instance }} is falling behind, and clients give up"
+          action: "If its backends are full, turn on the adaptive limit: weir ctl group set NAME requests_max=auto."
       - alert: WeirGroupOverloaded
         expr: max by (instance, group) (weir_group_queue_newest_first) == 1 or sum by (instance, group) (rate(weir_group_queue_rejected_total{priority!="low"}[1m])) > 0
         for: 2m

@@ -662,7 +662,7 @@ fn demo_that_is_interrupted_in_its_story_cleans_up() {
 fn every_step_of_the_demo_goes_as_expected() {
     let demo = Demo::start(&[], "Press Ctrl-C");
     for expected in [
-        "backend web/gamma is avoided",
+        "backend web/gamma is slow",
         "trial reverted",
         "of them from 203.0.113.19",
         "4 of 4 steps went as expected",

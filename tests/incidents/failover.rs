@@ -5,9 +5,9 @@ use std::time::Duration;
 use weir_health::status::OperatorState;
 
 use super::clients::{Call, Shape, Visit};
+use super::ejections::node_with;
 use super::node::{Node, backends};
 use super::servers::{Failure, address};
-use super::suspensions::node_with;
 use super::{MILLI, SECOND};
 use crate::tests::site::site;
 use crate::tests::world::load;

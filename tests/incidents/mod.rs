@@ -8,19 +8,19 @@
 //! |---|---|
 //! | [`table`] | every pair of failure, extent, choice, traffic and clients |
 //! | [`no_harm`] | generated traffic without failures, which the protections must leave alone |
-//! | [`suspensions`] | single situations in which a backend must lose its traffic, or must not |
+//! | [`ejections`] | single situations in which a backend must lose its traffic, or must not |
 //! | [`sessions`] | sticky clients with limits, retries and hostile neighbours |
 //! | [`overload`] | floods, costly URLs and clients that leave, under fixed and adaptive limits |
 //! | [`failover`] | one backend at a time, and tiers of backups |
 
 mod clients;
+mod ejections;
 mod failover;
 mod no_harm;
 mod node;
 mod overload;
 mod servers;
 mod sessions;
-mod suspensions;
 mod table;
 
 /// Times are in microseconds since the world began.

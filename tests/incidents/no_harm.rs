@@ -20,7 +20,7 @@ use crate::tests::world::load;
 const DURATION: u64 = 40 * SECOND;
 
 /// Round robin without protections.
-const PLAIN: &str = "policy = 'round_robin'\noutlier.max_ejection_percent = 0";
+const PLAIN: &str = "policy = 'round_robin'\noutlier = false";
 
 /// Each kind of request draws one of these, so some kinds cannot be told apart.
 const PATHS: [&str; 8] = [
@@ -82,11 +82,13 @@ fn simulated_defaults_do_no_harm() {
             loss = plain.percent(0..DURATION, Visit::is_served) - served;
         }
         let moves = node.clients().moves.len();
-        let Node { avoided, alarm, .. } = node;
-        if loss > 0.5 || moves > 0 || !avoided.is_empty() || alarm.is_some() {
+        let Node {
+            impaired, alarm, ..
+        } = node;
+        if loss > 0.5 || moves > 0 || !impaired.is_empty() || alarm.is_some() {
             *report.borrow_mut() += &format!(
                 "\nWEIR_SEED={seed}: {loss:.1} points lost, {moves} sessions moved, \
-                 avoided: {avoided:?}, alarm: {alarm:?}, {mix:?}"
+                 impaired: {impaired:?}, alarm: {alarm:?}, {mix:?}"
             );
         }
     });

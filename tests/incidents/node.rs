@@ -12,6 +12,7 @@ use weir_fixtures::simulated::SeededRng;
 use weir_health::status::{HealthReason, OperatorState};
 use weir_health::tracker::check_queue::DueCheck;
 use weir_health::tracker::{HealthTracker, TICK};
+use weir_planner::explain::{Eligibility, HypotheticalRequest, explain};
 use weir_telemetry::traffic::{Incident, Reading, ReadingHistory};
 
 use super::SECOND;
@@ -40,8 +41,8 @@ pub(super) struct Node {
     history: ReadingHistory,
     rng: SeededRng,
     pub(super) servers: Vec<Rc<RefCell<Server>>>,
-    /// The reasons for which backends were reported as avoided.
-    pub(super) avoided: BTreeSet<String>,
+    /// The reasons for which backends were reported as ejected, slow or unreliable.
+    pub(super) impaired: BTreeSet<String>,
     /// When the node first reported that clients are not served.
     pub(super) alarm: Option<u64>,
 }
@@ -76,7 +77,10 @@ impl Node {
         }
         world.publish(config);
         let table = &world.tables[0].1;
-        world.network().http2_backends = table.groups[0].http2.map(|_| Http2Backends::default());
+        world.network().http2_backends = table.groups[0]
+            .transport()
+            .http2
+            .map(|_| Http2Backends::default());
         for server in &servers {
             server.borrow_mut().names_sessions = table.groups[0].session_marks().is_some();
         }
@@ -101,7 +105,7 @@ impl Node {
             history: ReadingHistory::new(Reading::zero(Duration::ZERO)),
             rng: SeededRng::new(seed),
             servers,
-            avoided: BTreeSet::new(),
+            impaired: BTreeSet::new(),
             alarm: None,
         }
     }
@@ -198,8 +202,13 @@ impl Node {
                 .checked(check.slot, check.address, &result, now);
         }
         if self.next_tick.is_multiple_of(SECOND) {
-            let avoided = self.tracker.table.avoided.iter();
-            self.avoided.extend(avoided.map(|(_, why)| why.to_string()));
+            let impaired = self.tracker.table.impaired.iter();
+            self.impaired
+                .extend(impaired.map(|(_, why)| why.to_string()));
+            let backends = self.tracker.table.backends.values();
+            let causes = backends.filter_map(|backend| backend.passive.cause());
+            self.impaired
+                .extend(causes.map(|cause| format!("ejected: {cause}")));
             let reading = self.reading();
             if Incident::find(|window| self.history.rates(&reading, window)).is_some() {
                 self.alarm.get_or_insert(self.next_tick);
@@ -215,9 +224,24 @@ impl Node {
         Reading::from_listener(stats, Duration::from_micros(self.world.micros()))
     }
 
+    /// Returns what `weir explain` says about the first backend, for a GET of `path`.
+    pub(super) fn explain(&mut self, path: &str) -> Eligibility {
+        let now = self.world.network().clock.unix_time().as_micros() as u64;
+        let table = &self.world.tables[0].1;
+        let request = HypotheticalRequest {
+            method: "GET".into(),
+            host: "h".into(),
+            target: path.into(),
+            ..HypotheticalRequest::default()
+        };
+        let listener = table.listeners[0].as_ref().unwrap();
+        let choice = explain(table, listener, &request, now).choice.unwrap();
+        choice.candidates[0].can
+    }
+
     /// Returns the reasons for which weir has counted moves of sessions, with their numbers.
     pub(super) fn counted_moves(&self) -> Vec<(&'static str, u64)> {
-        let mut moves = self.world.tables[0].1.groups[0].session_moves();
+        let mut moves = self.world.tables[0].1.groups[0].sessions().moves();
         moves.retain(|(_, count)| *count > 0);
         moves
     }

@@ -1,9 +1,9 @@
 //! A session stays on its backend while that is usable.
 
 use super::clients::{Call, Shape, Visit};
+use super::ejections::{USERS, node, node_with, page};
 use super::node::{NAMED_SESSIONS, Node, STICKY};
 use super::servers::Failure;
-use super::suspensions::{USERS, node, node_with, page};
 use super::{MILLI, SECOND};
 
 /// Returns the users that more than one backend has responded to.
@@ -133,7 +133,7 @@ fn three_hostile_clients_cost_no_bystander_its_session() {
         (Shape::Get, 500, 0),
         (Shape::Get, 200, 100 * SECOND),
     ] {
-        // Without ejection, which three clients can cause at a backend that serves nobody else.
+        // Three clients can cause a run of failures at an idle backend, so runs are turned off.
         let mut node = node(&format!("{STICKY}\noutlier.consecutive_5xx = 1000"));
         for user in [1, 4, 7] {
             node.plan(3, SECOND..14 * SECOND, |_| Call {

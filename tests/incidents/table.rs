@@ -432,10 +432,10 @@ impl Row {
         if is_outage && node.alarm.is_none_or(|at| at > ONSET + 15 * SECOND) {
             violations.push(format!("the outage is reported at {:?}", node.alarm));
         }
-        if self.failure == Failure::None && (node.alarm.is_some() || !node.avoided.is_empty()) {
+        if self.failure == Failure::None && (node.alarm.is_some() || !node.impaired.is_empty()) {
             violations.push(format!(
                 "a false alarm: {:?}, {:?}",
-                node.alarm, node.avoided
+                node.alarm, node.impaired
             ));
         }
     }
@@ -490,10 +490,9 @@ impl Row {
                 // Probes that cannot be repeated are a larger part of few requests.
                 let least = if self.is_busy { 99.0 } else { 93.0 };
                 // A poll that takes three seconds longer is not unusual for its class.
-                let is_excused =
-                    |visit: &Visit| self.failure == Failure::Slow && visit.call.wait > 0;
+                let is_usual = |visit: &Visit| self.failure == Failure::Slow && visit.call.wait > 0;
                 (
-                    node.percent(settled, |visit| visit.is_served() || is_excused(visit)),
+                    node.percent(settled, |visit| visit.is_served() || is_usual(visit)),
                     least,
                 )
             }

@@ -250,9 +250,7 @@ const LONG_FUNCTIONS: [(&str, usize); 0] = [];
 const IMPL_FILES_MAX: usize = 2;
 
 /// Types that exceed `IMPL_FILES_MAX`, with their number of files.
-const SCATTERED_TYPES: [(&str, usize); 2] = [
-    // Its methods lie beside the parts of it that they use.
-    ("balance::Group", 15),
+const SCATTERED_TYPES: [(&str, usize); 1] = [
     // The table of all connections. Each protocol adds the operations that involve several entries,
     // next to its private state. With fewer files, these would be free functions that take the
     // table.
@@ -267,17 +265,7 @@ const SCATTERED_MODULES: [&str; 2] = ["config", "sim"];
 const FIELDS_MAX: usize = 15;
 
 /// Types that exceed `FIELDS_MAX`, with their number of fields.
-const LARGE_TYPES: [(&str, usize); 3] = [
-    (
-        "src/routing/balance/backends/auto_limit/controller.rs::LimitController",
-        17,
-    ),
-    (
-        "src/routing/balance/backends/judgement/url_class.rs::ClassHistory",
-        16,
-    ),
-    ("src/routing/balance/table.rs::Group", 32),
-];
+const LARGE_TYPES: [(&str, usize); 0] = [];
 
 /// The modules of the control side, the workers, and their routing table.
 const SMALL_TYPE_MODULES: [&str; 11] = [

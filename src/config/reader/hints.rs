@@ -120,8 +120,7 @@ group.check.slow_start: slowstart
 group.check.timeout: timeout check
 group.idle_connections_max: keepalive
 group.on_down: on-marked-down
-group.outlier: outlier_detection
-group.outlier.base_ejection_time: fail_timeout
+group.outlier: fail_timeout, outlier_detection
 group.outlier.consecutive_5xx: max_fails
 group.policy: algorithm, balance, hash-type, hash_type, lb_policy
 group.protocol: http2_protocol_options, proto, proxy_http_version

@@ -16,14 +16,8 @@ const NO_EFFECT: &str = "remove it, since it has no effect";
 /// The path of each key, and what to do instead.
 pub(crate) const REMOVED: [(&str, &str); 12] = [
     ("group.adaptive.choices", "write choices in [[group]]"),
-    (
-        "group.breaker.error_percent",
-        "write failure_percentage in [group.outlier]",
-    ),
-    (
-        "group.breaker.half_open_requests",
-        "remove it; for backends, write half_open_requests in [group.outlier]",
-    ),
+    ("group.breaker.error_percent", NO_EFFECT),
+    ("group.breaker.half_open_requests", "remove it"),
     (
         "group.breaker.requests_max",
         "write requests_max in [[group]]; with queue.length_max = 0, no request waits",

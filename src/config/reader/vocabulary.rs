@@ -11,7 +11,8 @@ use serde_json::{Map, Value};
 
 use super::declare::{Key, Section as _, Shape};
 use super::hints::{find_key, plain};
-use crate::{CONVERSION_KEY, Config};
+use super::units;
+use crate::{CONVERSION_KEY, Config, Outlier};
 
 /// Terms that a node of 0.10 requires of all others before it uses them.
 const REQUIRED_BY_0_10: [&str; 4] = [
@@ -22,6 +23,8 @@ const REQUIRED_BY_0_10: [&str; 4] = [
 ];
 /// Values that 0.10 rejects.
 const NO_RETRY_AFTER_RESET: &str = "group.retry.after_reset_max = 0";
+const NO_OUTLIER: &str = "group.outlier = false";
+const SHORT_EJECTION: &str = "group.outlier.max_ejection_time below base_ejection_time (30s)";
 const STICKY_SECRETS: &str = "group.sticky.secret with a list";
 const NO_IDLE_TIMEOUT: &str = "listener.timeouts.idle = \"none\"";
 const LOGIN_HOST: &str = "forward_auth.send_header with Host";
@@ -36,6 +39,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     let mut terms = BTreeSet::from(REQUIRED_BY_0_10.map(str::to_owned));
     terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
     terms.extend([CONVERSION, LOGIN_HOST, SEVERAL_ISSUERS, NO_AUDIENCE].map(str::to_owned));
+    terms.extend([NO_OUTLIER, SHORT_EJECTION].map(str::to_owned));
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -141,6 +145,12 @@ fn add_table(
     if section == "group.retry" && table.get("after_reset_max").is_some_and(|max| max == 0) {
         terms.insert(NO_RETRY_AFTER_RESET.to_owned());
     }
+    if section == "group" && table.get("outlier").is_some_and(Value::is_boolean) {
+        terms.insert(NO_OUTLIER.to_owned());
+    }
+    if section == "group.outlier" && has_short_ejection(table) {
+        terms.insert(SHORT_EJECTION.to_owned());
+    }
     add_widened_login_keys(section, table, terms);
     if section == "group.sticky" && table.get("secret").is_some_and(Value::is_array) {
         terms.insert(STICKY_SECRETS.to_owned());
@@ -160,6 +170,12 @@ fn add_table(
             terms.insert(path);
         }
     }
+}
+
+fn has_short_ejection(outlier: &Map<String, Value>) -> bool {
+    let time = |key| units::duration(outlier.get(key)?.as_str()?).ok();
+    let base = time("base_ejection_time").unwrap_or(Outlier::default().base_ejection_time);
+    time("max_ejection_time").is_some_and(|max| max < base)
 }
 
 fn add_widened_login_keys(section: &str, table: &Map<String, Value>, terms: &mut BTreeSet<String>) {

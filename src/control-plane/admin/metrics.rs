@@ -133,7 +133,11 @@ fn backends(view: &TableMetadata) -> Vec<BackendFacts<'_>> {
             up: entry
                 .live
                 .then(|| word.is_up() && word.state() == BackendState::Ready),
-            breaker: word.breaker() as u8,
+            breaker: entry
+                .load
+                .reputation()
+                .ejection()
+                .map_or(0, |ejection| ejection.breaker() as u8),
             estimate,
             stats: &entry.stats,
         }
@@ -145,7 +149,7 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
     let statuses = health.statuses();
     let facts = table.whole_groups().map(|group| {
         let state = group_state(group, health);
-        let breaker = &group.breaker;
+        let breaker = group.breaker();
         let mut in_use = vec![("pending", u64::from(state.waiting))];
         let retries_max = breaker
             .limits
@@ -171,19 +175,20 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
             .iter()
             .map(|status| (status.name(), 0))
             .collect();
-        for backend in &group.backends {
+        for backend in group.backends() {
             if let Some(status) = statuses.get(&backend.slot) {
                 backends[*status as usize].1 += 1;
             }
         }
-        let limit = group.requests_limit();
-        let queue = &group.queue.waiting;
+        let adaptive = state.auto_limit.as_ref().and_then(|found| found.limit);
+        let limit = group.requests_limit().into_iter().chain(adaptive).min();
+        let queue = &group.queue().waiting;
         let rejected = Priority::ALL
             .iter()
             .map(|priority| (priority.name(), queue.rejected(*priority)))
             .filter(|(_, count)| limit.is_some() || *count > 0);
         GroupFacts {
-            roles: if group.config.check.selects_primary {
+            roles: if group.config().check.selects_primary {
                 count_roles(group, &health.briefs([group]))
             } else {
                 Vec::new()
@@ -191,13 +196,14 @@ fn groups(table: &Table, health: &HealthHandle) -> Vec<GroupFacts> {
             limit,
             rejected: rejected.collect(),
             prefixes: group
+                .placement()
                 .prefixes
                 .as_ref()
                 .map(|prefixes| prefixes.stats().clone()),
             backends,
-            ejections: group.standing.ejections().by_cause.iter().collect(),
-            session_moves: group.session_moves(),
-            breaker: group.standing.breaker() as u8,
+            ejections: group.standing().ejections().by_cause.iter().collect(),
+            session_moves: group.sessions().moves(),
+            breaker: group.standing().breaker() as u8,
             overflows: overflows.collect(),
             in_use,
             group: state,
@@ -214,7 +220,7 @@ fn count_roles(
         .iter()
         .map(|role| (role.into(), 0))
         .collect();
-    for backend in &group.backends {
+    for backend in group.backends() {
         if let Some(role) = briefs.get(&backend.slot).and_then(|brief| brief.role) {
             counts[role as usize].1 += 1;
         }
@@ -228,7 +234,7 @@ fn estimates(table: &Table) -> HashMap<BackendSlot, Option<EstimateFacts>> {
         .whole_groups()
         .filter(|group| group.adaptive().is_some());
     let estimates = groups.flat_map(|group| {
-        (0_u32..).zip(&group.backends).map(move |(at, backend)| {
+        (0_u32..).zip(group.backends()).map(move |(at, backend)| {
             let estimate = estimate(group, BackendIndex(at));
             let facts = estimate.map(|estimate| EstimateFacts {
                 latency_micros: estimate.latency_micros as u64,

@@ -2,17 +2,15 @@
 //!
 //! Nothing here opens a socket or reads a clock: the control plane passes in the results of checks,
 //! heartbeats and counters with their times, so every rule can be tested. Each source is a state
-//! machine of its own ([`probe`], [`agent`], [`heartbeat`], [`circuit`] with [`outlier`]);
+//! machine of its own ([`probe`], [`agent`], [`heartbeat`]);
 //! [`status`] combines their opinions and keeps the history of changes and their reasons.
 //! [`load_report`] is what a backend reports about its load, in whichever format;
 //! [`load_probe_schedule`] decides when it is asked. [`signature`] authenticates heartbeats.
 //! [`tracker`] runs these state machines for all backends and groups of the current table.
 
 pub mod agent;
-pub mod circuit;
 pub mod drain;
 pub mod dynamic_weight;
-pub mod ejection;
 #[cfg(test)]
 mod fuzz;
 pub mod heartbeat;
@@ -20,8 +18,6 @@ pub mod load_probe_schedule;
 pub mod load_report;
 pub mod metrics;
 pub mod orca;
-pub mod outlier;
-pub mod panic;
 pub mod probe;
 pub mod ramp;
 mod replay_window;

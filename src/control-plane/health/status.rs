@@ -23,7 +23,7 @@ pub enum HealthSource {
     Agent,
     /// Active checks of this node.
     Check,
-    /// Traffic of this node: the backend is ejected for a while.
+    /// Traffic of this node: the backend is ejected totally.
     Ejection,
     /// The backend's heartbeats, or their absence.
     Heartbeat,

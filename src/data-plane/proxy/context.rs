@@ -77,7 +77,7 @@ impl<D: Driver> WorkerContext<D> {
         let client = || ClientMark::from(named.or_else(|| conns.address(key)));
         exchange
             .attempts_mut()
-            .record_result(&mut self.upstreams, result, client);
+            .record_result(&mut self.upstreams, result, client, conns.clock.now);
     }
 
     /// Counts and logs a finished exchange.

@@ -18,8 +18,6 @@ pub enum SelectionReason {
     Sticky,
     /// The previous backend failed, and the policy chose again.
     Retry,
-    /// The backend had been ejected, and this request is a half-open probe.
-    HalfOpenProbe,
     /// The backend responded to a hedge before the first attempt got a response.
     Hedge,
 }

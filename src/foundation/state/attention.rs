@@ -66,9 +66,11 @@ pub enum AttentionKind {
     SeveralPrimaries,
     BreakerOpen,
     BackendsDown,
+    GroupBehind,
     GroupOverloaded,
     RequestsHang,
-    BackendAvoided,
+    #[serde(rename = "backend_avoided")]
+    BackendImpaired,
     SessionsMoved,
     FailedOver,
     BackendRejected,

@@ -42,12 +42,13 @@ pub struct Backend {
     pub role: Option<Word>,
     /// Time of the last change of the status.
     pub since_ms: u64,
-    /// True if it gets no requests because of its responses.
+    /// True if it is ejected for some or all requests.
     pub ejected: bool,
+    /// When its next probe is due, if it is ejected for all requests.
     pub ejected_until_ms: Option<u64>,
     /// True if it is ejected but used, because its group is in panic mode.
     pub used_in_panic: bool,
-    /// Why it gets few requests although it is up.
+    /// Why it gets few requests although it is up: it is ejected for some, slow or unreliable.
     #[serde(skip_serializing_if = "is_default")]
     pub avoided: Option<String>,
     /// Requests in flight, or connections of a tcp listener.
@@ -207,7 +208,7 @@ pub struct BreakerState {
 pub struct BreakerTries {
     /// `closed`, `half_open` or `open`.
     pub state: Word,
-    /// Attempts in the last ten seconds.
+    /// Attempts in the last ten seconds. This and the next two are 0 for a backend.
     pub tries: u64,
     pub failures: u64,
     pub opens_at_percent: u32,
@@ -215,10 +216,11 @@ pub struct BreakerTries {
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct EjectionState {
+    /// `closed`; `half_open` if it is ejected for some requests; `open` if for all.
     pub breaker: Word,
-    /// Number of recent ejections, which decides how long the next one lasts.
+    /// Number of ejections that have closely followed each other. Each doubles the wait for probes.
     pub times: u32,
-    /// Why other nodes do not follow the ejection.
+    /// Why another node has ejected the backend, while this one has not.
     pub disputed: Option<String>,
 }
 

@@ -44,10 +44,10 @@ pub use live::{
     RejectedMessage, RejectedMessages, RequestInProgress, RequestList, RequestPhase, RequestSums,
 };
 pub use node::{
-    AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupOverload,
-    HealthEvent, LifecyclePhase, Listener, Member, Node, Overload, OwnedKeys, PartOfTime, Profile,
-    ReadableFormats, RejectedBackend, Shard, Site, SiteLog, Status, Store, StoreSight, TokenKeys,
-    Worker, WorkerStatus,
+    AccessLog, Certificate, Certificates, Epoch, EpochOfNode, Group, GroupAutoLimit, GroupBacklog,
+    GroupOverload, HealthEvent, LifecyclePhase, LimitPhase, Listener, Member, Node, Overload,
+    OwnedKeys, PartOfTime, Profile, ReadableFormats, RejectedBackend, Shard, Site, SiteLog, Status,
+    Store, StoreSight, TokenKeys, Worker, WorkerStatus,
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,

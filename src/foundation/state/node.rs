@@ -359,7 +359,7 @@ pub struct Group {
     pub name: String,
     /// None if the group has left the configuration, while requests are still in flight.
     pub policy: Option<Word>,
-    /// True if too few backends are healthy, so that requests go to all.
+    /// True if no backend works, so that ejections are ignored.
     pub panics: bool,
     /// State of the circuit breaker.
     pub breaker: Word,
@@ -368,14 +368,46 @@ pub struct Group {
     /// Present if requests have been waiting for capacity for half a second or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overload: Option<GroupOverload>,
+    /// Present while responses are late and clients give up, or the adaptive limit is in force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backlog: Option<GroupBacklog>,
     /// Present with `requests_max = "auto"`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto_limit: Option<GroupAutoLimit>,
 }
 
+/// The evidence that requests wait in a queue inside the backends of a group.
+#[derive(Clone, Debug, Deserialize, JsonSchema, PartialEq, Serialize)]
+pub struct GroupBacklog {
+    pub phase: LimitPhase,
+    /// The usual response time of the URLs that are late.
+    pub usual_micros: u64,
+    /// How much longer their responses have taken; 0 for a limit from before an upgrade.
+    pub delay_micros: u64,
+}
+
+/// What the adaptive limit does about a backlog.
+#[derive(
+    Clone, Copy, Debug, Deserialize, Eq, JsonSchema, PartialEq, Serialize, strum::IntoStaticStr,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum LimitPhase {
+    /// Response times have kept rising and clients give up, but the group has no adaptive limit.
+    Behind,
+    /// One backend gets one request at a time, to find out whether that makes it quicker. The
+    /// others take the rest, so no request waits.
+    Testing,
+    /// Each backend gets one request at a time, until responses are quick again.
+    Draining,
+    /// Each backend gets as many requests as it responds to promptly.
+    Limiting,
+}
+
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct GroupAutoLimit {
-    /// The limit on requests in flight on this node; none while the backends keep up.
+    /// The most requests of this node that may be queued in the backends; none
+    /// while they keep up.
     pub limit: Option<u32>,
     /// The typical response time of the backends without a queue, once it is known.
     pub base_micros: Option<u64>,

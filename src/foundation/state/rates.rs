@@ -68,7 +68,8 @@ pub struct ListenerTraffic {
 pub enum TrafficHealth {
     /// It is down, or at least half of its requests fail.
     Failing,
-    /// More than 2 % of its requests fail, it is avoided or overloaded, or a backend of it is down.
+    /// More than 2 % of its requests fail, it is slow, partly ejected or overloaded, or a backend
+    /// of it is down.
     Degraded,
     /// It is draining or in maintenance.
     Paused,

@@ -94,7 +94,7 @@ impl Default for HealthStats {
 /// Ejections of the backends of one group.
 #[derive(Debug)]
 pub struct EjectionStats {
-    pub by_cause: LabelledCounters<8>,
+    pub by_cause: LabelledCounters<5>,
 }
 
 impl Default for EjectionStats {
@@ -105,10 +105,7 @@ impl Default for EjectionStats {
                 "consecutive_broken_responses",
                 "consecutive_connect_failures",
                 "consecutive_no_response",
-                "failure_percentage",
-                "half_open_probe",
-                "other_node",
-                "success_rate",
+                "consecutive_stalled_responses",
             ]),
         }
     }

@@ -246,9 +246,8 @@ pub struct BackendStats {
     pub judged_attempts: Counter,
     /// Those that have failed, possibly after their response had begun.
     pub failed_attempts: Counter,
-    /// Failures that show nothing about the backend, because few clients saw them. The number can
-    /// fall.
-    pub discounted: Counter,
+    /// Attempts of HTTP requests that have begun.
+    pub sent: Counter,
     /// Time from dispatch to the response head.
     pub latency: LatencyHistogram,
 }

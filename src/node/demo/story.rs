@@ -113,7 +113,7 @@ impl<'s> Story<'s> {
         let before = self.sample(150, is_of_shop)?.only(is_of_shop);
         self.start(StagedIncident::Sick)?;
         let began = Instant::now();
-        self.await_attention(&format!("web/{SICK_BACKEND} is avoided"))?;
+        self.await_attention(&format!("web/{SICK_BACKEND} is slow"))?;
         let seconds = began.elapsed().as_secs_f64();
         let after = self.sample(300, is_of_shop)?.only(is_of_shop);
         let was = before.percent(|request| request.backend == SICK_BACKEND);

@@ -6,53 +6,44 @@
 //! change per request (in-flight, counters) or with health are reached through the `load`, `gate`,
 //! `standing` and `stats` handles, which belong to stable slots and outlive any table.
 
+mod group;
 mod listener;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_base::address::Address;
 use weir_base::drain::DrainTerms;
 use weir_base::epoch::Epoch;
-use weir_base::id::{
-    BackendIndex, BackendSlot, GroupIndex, GroupSlot, ListenerSlot, ShardIndex, WorkerId,
-};
-use weir_base::time::ticks::Timeout;
+use weir_base::id::{BackendSlot, GroupIndex, ListenerSlot, ShardIndex};
 use weir_config::ObjectList;
 pub use weir_config::{
     BackendState, ErrorPage, ForwardedHeaders, GroupTimeouts, ListenerTimeouts, Protocol,
     ProxyProtocol, RouteAction,
 };
-use weir_config::{GroupConfig, GroupHttp2, IdentityHeaders, Outlier, Overload, Retry};
+use weir_config::{IdentityHeaders, Overload};
 pub use weir_config::{OnDown, Reuse};
-use weir_hashing::hash_key;
 use weir_telemetry::stats::{BackendStats, PerWorker};
 use weir_tls::{ClientTls, VerifiedName};
 use weir_trial::LiveTrial;
 
+pub use self::group::{
+    AttemptRules, Group, GroupCapacity, GroupJudgement, GroupParts, GroupPlacement, GroupTransport,
+};
 pub use self::listener::{
     Listener, ListenerClients, ListenerFallback, ListenerFeatures, OwnPaths, SiteIndex,
 };
 use crate::admission::client_limits::ClientLimits;
-use crate::backends::auto_limit::AutoLimit;
 use crate::backends::availability::{
-    Availability, AvailabilityBits, BackendAvailability, GroupStanding, LeavingMark,
+    Availability, AvailabilityBits, BackendAvailability, LeavingMark,
 };
-use crate::backends::breaker::CircuitBreaker;
-use crate::backends::connection_settings::ConnectionSettings;
-use crate::backends::judgement::{GroupHistory, GroupNorm};
-use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit, QueueLimit};
+use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit};
 use crate::backends::load::BackendLoad;
-use crate::backends::policy::Policy;
 pub use crate::backends::policy::Tier;
-use crate::backends::prefix::GroupPrefixes;
-use crate::backends::retry_budget::RetryAllowance;
-use crate::backends::sticky::{SessionGroups, Sticky};
+use crate::backends::sticky::SessionGroups;
 use crate::route::shard::ShardRule;
 use crate::route::shard::chain::{ShardChain, ShardRoute, Unread};
-use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
-use crate::rules::MessageRules;
+use crate::route::shard::key::RequestView;
 
 /// The routing table of one epoch; empty by default.
 #[derive(Default)]
@@ -89,7 +80,7 @@ pub struct Table {
 impl Table {
     /// Sets every backend to its configured state, for tables without a health tracker.
     pub fn apply_configured_states(&self) {
-        for backend in self.groups.iter().flat_map(|group| &group.backends) {
+        for backend in self.groups.iter().flat_map(|group| group.backends()) {
             backend.standing.set(Availability {
                 state: backend.withdrawal.state,
                 ..backend.standing.get()
@@ -106,12 +97,14 @@ impl Table {
     /// Returns the configured group with this name. This is a linear search, not for the hot path.
     #[must_use]
     pub fn group_named(&self, name: &str) -> Option<&Arc<Group>> {
-        self.whole_groups().find(|group| &*group.name == name)
+        self.whole_groups().find(|group| group.name() == name)
     }
 
     /// Returns the configured groups in their order, without subsets by required labels.
     pub fn whole_groups(&self) -> impl Iterator<Item = &Arc<Group>> {
-        self.groups.iter().filter(|group| group.required.is_empty())
+        self.groups
+            .iter()
+            .filter(|group| group.required().is_empty())
     }
 
     #[must_use]
@@ -122,7 +115,7 @@ impl Table {
     /// Returns the requests and connections a group has in flight, over all workers of the node.
     #[must_use]
     pub fn load(&self, index: GroupIndex) -> u64 {
-        u64::from(self.group(index).load.in_flight())
+        u64::from(self.group(index).load().in_flight())
     }
 
     #[must_use]
@@ -152,68 +145,6 @@ impl Table {
     }
 }
 
-/// A named set of interchangeable backends.
-pub struct Group {
-    /// Stable slot.
-    pub slot: GroupSlot,
-    pub config: Arc<GroupConfig>,
-    /// Name from the configuration.
-    pub name: Arc<str>,
-    /// Empty for a configured group. A group with labels here is a subset of a configured one, for
-    /// rules that require labels: it has only the backends with all of these labels.
-    pub required: Arc<[Arc<str>]>,
-    pub policy: Policy,
-    pub backends: Vec<Backend>,
-    /// The settings with which connections to the backends are opened.
-    pub connection: Arc<ConnectionSettings>,
-    /// The limits of HTTP/2, if the backends speak it.
-    pub http2: Option<GroupHttp2>,
-    /// The version of the PROXY protocol header that is sent to the backends, if any.
-    pub proxy_protocol: Option<ProxyProtocol>,
-    /// The rules for requests to the group and their responses.
-    pub rules: Option<Arc<MessageRules>>,
-    /// The requests in flight at all backends of the group, by any route.
-    pub load: BackendLoad,
-    /// The usual response times and errors.
-    pub norm: GroupNorm,
-    /// What is normal for each URL class.
-    pub history: GroupHistory,
-    /// The seed for hashing keys that place requests on backends.
-    pub key_seed: u64,
-    pub timeouts: GroupTimeouts,
-    /// Maximum number of retries of a request, unless its route sets another.
-    pub retries_max: u32,
-    /// Maximum number of idle connections that a worker keeps to each backend.
-    pub idle_connections_max: u32,
-    /// Which requests may use a connection that another client has used.
-    pub reuse: Reuse,
-    /// The handling of relayed connections whose backend goes down.
-    pub on_down: OnDown,
-    /// True if responses of old servers are accepted although they violate today's HTTP.
-    pub legacy_responses: bool,
-    /// The largest response head in bytes.
-    pub head_bytes_max: usize,
-    /// The key for policies that place requests by a key; the client's address if `None`.
-    pub hash_on: Option<KeySource>,
-    /// The known contents of the backends' caches, if the policy is `prefix`.
-    pub prefixes: Option<Arc<GroupPrefixes>>,
-    pub sticky: Option<Sticky>,
-    /// The queue in which requests wait while every backend is at a hard limit.
-    pub queue: QueueLimit,
-    pub outlier: Arc<Outlier>,
-    pub retry: Arc<Retry>,
-    /// The retries that one worker may start.
-    pub retry_allowance: RetryAllowance,
-    /// The time without a response after which a hedge is sent.
-    pub hedge: Option<Duration>,
-    /// The limits and circuit breaker of the group as a whole.
-    pub breaker: CircuitBreaker,
-    /// The adaptive limit, if `requests_max` is "auto".
-    pub auto_limit: Option<Arc<AutoLimit>>,
-    /// The current state of the group.
-    pub standing: GroupStanding,
-}
-
 impl Backend {
     /// Returns whether the backend is in maintenance, or down according to a health check or
     /// heartbeat. An ejection does not count.
@@ -227,113 +158,6 @@ impl Backend {
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {
         self.standing.word().standing().state != BackendState::Ready
-    }
-}
-
-impl Group {
-    /// Estimates the memory of the group, which shares its counters with other tables.
-    #[must_use]
-    pub fn memory_bytes(&self) -> usize {
-        size_of::<Group>() + size_of_val(&*self.backends) + self.policy.memory_bytes()
-    }
-
-    /// Records that `worker` sends a request to a backend.
-    #[inline(always)]
-    pub fn enter(&self, backend: BackendIndex, worker: WorkerId) {
-        let backend = &self.backends[backend.index()];
-        backend.load.up(worker);
-        self.load.up(worker);
-        for load in &backend.shared_by {
-            load.up(worker);
-        }
-    }
-
-    /// Returns whether connections to `backend` are limited, by its own limit or by that of the
-    /// group.
-    #[inline]
-    #[must_use]
-    pub fn limits_connections(&self, backend: &Backend) -> bool {
-        backend.limits.connections_max.is_some() || self.breaker.connections_max().is_some()
-    }
-
-    /// Returns the hash of a key, for policies that place requests by a key.
-    #[inline]
-    #[must_use]
-    pub fn key_place(&self, key: &[u8]) -> u64 {
-        hash_key(self.key_seed, key)
-    }
-
-    /// Returns the hash of a client's address: its bytes, as IPv4 if it is mapped into IPv6.
-    #[must_use]
-    pub fn place_of_client(&self, client: IpAddr) -> u64 {
-        match client.to_canonical() {
-            IpAddr::V4(address) => self.key_place(&address.octets()),
-            IpAddr::V6(address) => self.key_place(&address.octets()),
-        }
-    }
-
-    /// Returns whether the choice of a backend depends on the contents of a request.
-    #[inline]
-    #[must_use]
-    pub fn looks_at_requests(&self) -> bool {
-        self.sticky.is_some() || self.needs_key()
-    }
-
-    /// Returns whether the choice of a backend depends on the body of a request.
-    #[inline]
-    #[must_use]
-    pub fn reads_body(&self) -> bool {
-        self.prefixes.is_some() || self.hash_on.as_ref().is_some_and(KeySource::reads_body)
-    }
-
-    /// Returns the hash of a request's key; `None` if the request has no key.
-    #[must_use]
-    pub fn place_of_request<R: RequestView>(&self, request: &R) -> Option<u64> {
-        let Some(source) = &self.hash_on else {
-            return request.client().map(|client| self.place_of_client(client));
-        };
-        let mut room = KeyRoom::default();
-        if let Extracted::Key(key) = source.extract(request, usize::MAX, &mut room) {
-            return Some(self.key_place(key));
-        }
-        // A path without a normal form, or with a very long one, is hashed as it is.
-        (*source == KeySource::Path).then(|| self.key_place(request.path()))
-    }
-
-    /// Returns how long one attempt may wait for its response.
-    #[must_use]
-    pub fn attempt_timeout(&self) -> Timeout {
-        let whole = self.timeouts.response;
-        self.retry
-            .per_try_timeout
-            .map_or(whole, |time| time.min(whole))
-    }
-
-    /// Records that all requests and connections of `worker` have ended at once.
-    pub fn leave_all(&self, worker: WorkerId) {
-        self.load.set(worker, 0);
-        for backend in &self.backends {
-            backend.load.set(worker, 0);
-            for load in &backend.shared_by {
-                load.set(worker, 0);
-            }
-            let stats = backend.stats.for_worker(worker);
-            stats.connections_open.set(0);
-            stats.connections_idle.set(0);
-            stats.long_connections.set(0);
-        }
-        self.queue.waiting.open();
-    }
-
-    /// Records the end of a request that `worker` has sent to a backend.
-    #[inline(always)]
-    pub fn leave(&self, backend: BackendIndex, worker: WorkerId) {
-        let backend = &self.backends[backend.index()];
-        backend.load.down(worker);
-        self.load.down(worker);
-        for load in &backend.shared_by {
-            load.down(worker);
-        }
     }
 }
 

@@ -28,8 +28,8 @@ impl<'t> ChangedGroup<'t> {
     /// Leaves out subsets; returns `None` if nothing remains.
     fn without_subsets(self) -> Option<ChangedGroup<'t>> {
         let whole = ChangedGroup {
-            before: self.before.filter(|group| group.required.is_empty()),
-            after: self.after.filter(|group| group.required.is_empty()),
+            before: self.before.filter(|group| group.required().is_empty()),
+            after: self.after.filter(|group| group.required().is_empty()),
             ..self
         };
         (whole.before.is_some() || whole.after.is_some()).then_some(whole)

@@ -11,8 +11,7 @@
 //! end together, each with a table of its own. Reports are sent before returned tables, so that the
 //! backends they name are still in a table of this worker. Failed requests are reported only while
 //! no other report waits. Every other report follows from an action of the control thread (it put a
-//! backend in use, or granted a half-open probe), so no more reports wait than there are backends
-//! and probes.
+//! backend in use), so no more reports wait than there are backends.
 
 use std::collections::VecDeque;
 use std::rc::Rc;

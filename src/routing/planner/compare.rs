@@ -113,13 +113,13 @@ fn groups(before: &Table, after: &Table, keys: KeySample<'_>) -> Vec<GroupPlan> 
 }
 
 /// A group and the labels required of its backends.
-type GroupSelector<'t> = (&'t Arc<str>, &'t Arc<[Arc<str>]>);
+type GroupSelector<'t> = (&'t str, &'t Arc<[Arc<str>]>);
 
 fn by_name(table: &Table) -> BTreeMap<GroupSelector<'_>, &Group> {
     table
         .groups
         .iter()
-        .map(|group| ((&group.name, &group.required), &**group))
+        .map(|group| ((group.name(), group.required()), &**group))
         .collect()
 }
 
@@ -140,10 +140,10 @@ fn is_same(old: &Group, new: &Group) -> bool {
             new.tier,
         )
     };
-    old.policy.settings() == new.policy.settings()
-        && old.hash_on == new.hash_on
-        && old.backends.len() == new.backends.len()
-        && old.backends.iter().zip(&new.backends).all(alike)
+    old.policy().settings() == new.policy().settings()
+        && old.placement().hash_on == new.placement().hash_on
+        && old.backends().len() == new.backends().len()
+        && old.backends().iter().zip(new.backends()).all(alike)
 }
 
 fn group(
@@ -153,8 +153,8 @@ fn group(
     keys: KeySample<'_>,
 ) -> GroupPlan {
     let comparable = old.zip(new).is_some_and(|(old, new)| {
-        let places = |group: &Group| group.policy.kind().needs_key();
-        places(old) && places(new) && old.hash_on == new.hash_on
+        let places = |group: &Group| group.policy().kind().needs_key();
+        places(old) && places(new) && old.placement().hash_on == new.placement().hash_on
     });
     let mut moved = 0;
     let mut counts = BTreeMap::<Option<Arc<str>>, (u128, u128)>::new();
@@ -163,7 +163,7 @@ fn group(
         counts.entry(old).or_default().0 += 1;
         counts.entry(new).or_default().1 += 1;
     }
-    let policy = |group: Option<&Group>| group.map(|group| group.policy.kind().name().into());
+    let policy = |group: Option<&Group>| group.map(|group| group.policy().kind().name().into());
     GroupPlan {
         name: name.to_string(),
         require: required.iter().map(ToString::to_string).collect(),
@@ -183,7 +183,7 @@ fn picks(group: Option<&Group>, keys: KeySample<'_>) -> impl Iterator<Item = Opt
     keys.keys().map(move |key| {
         let group = group?;
         let ask = PickRequest {
-            key: Some(group.key_place(key.as_bytes())),
+            key: Some(group.placement().key_place(key.as_bytes())),
             ..PickRequest::new(&AttemptedBackends::NONE, 0)
         };
         let index: BackendIndex = pick(group, &mut state, &ask).ok()?;
@@ -194,11 +194,11 @@ fn picks(group: Option<&Group>, keys: KeySample<'_>) -> impl Iterator<Item = Opt
 /// Returns a unique label of each backend: its id, with its address if a name resolves to several.
 fn labels(group: &Group) -> Vec<Arc<str>> {
     let mut counts = BTreeMap::<&str, usize>::new();
-    for backend in &group.backends {
+    for backend in group.backends() {
         *counts.entry(&backend.id).or_default() += 1;
     }
     let labels = group
-        .backends
+        .backends()
         .iter()
         .map(|backend| match counts[&*backend.id] {
             1 => Arc::clone(&backend.id),
@@ -227,7 +227,7 @@ fn share(part: u128, whole: u128) -> f64 {
 fn unserved(before: &Table, after: &Table) -> Vec<Unserved> {
     let old = by_name(before);
     let was_unserved = |group: &Group| {
-        let old = old.get(&(&group.name, &group.required));
+        let old = old.get(&(group.name(), group.required()));
         old.is_some_and(|group| !is_served(group))
     };
     let reached = reached(after).into_iter();
@@ -236,7 +236,7 @@ fn unserved(before: &Table, after: &Table) -> Vec<Unserved> {
         .map(|(index, reached_by)| {
             let group = after.group(index);
             Unserved {
-                group: group.name.to_string(),
+                group: group.name().to_string(),
                 require: required_labels(group),
                 reached_by: reached_by.into_iter().collect(),
                 new: !was_unserved(group),
@@ -248,11 +248,11 @@ fn unserved(before: &Table, after: &Table) -> Vec<Unserved> {
 fn is_served(group: &Group) -> bool {
     let takes =
         |backend: &Backend| backend.withdrawal.state == BackendState::Ready && backend.weight > 0;
-    group.backends.iter().any(takes)
+    group.backends().iter().any(takes)
 }
 
 fn required_labels(group: &Group) -> Vec<String> {
-    group.required.iter().map(ToString::to_string).collect()
+    group.required().iter().map(ToString::to_string).collect()
 }
 
 /// Returns the groups that requests can reach, with the sites, listeners and rules that lead there.

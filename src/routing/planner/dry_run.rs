@@ -200,14 +200,14 @@ fn planned(config: &Config, facts: &Discovered) -> Plan {
 fn ended_sessions(before: &Table, after: &Table) -> Vec<PlanWarning> {
     let mut added: BTreeMap<_, _> = after
         .whole_groups()
-        .map(|group| (&group.name, &*group.config))
+        .map(|group| (group.name(), group.config()))
         .collect();
     let mut pairs = Vec::new();
     let mut removed = Vec::new();
     for group in before.whole_groups() {
-        match added.remove(&group.name) {
-            Some(new) => pairs.push((&*group.config, new)),
-            None => removed.push(&*group.config),
+        match added.remove(group.name()) {
+            Some(new) => pairs.push((group.config(), new)),
+            None => removed.push(group.config()),
         }
     }
     let added = Vec::from_iter(added.into_values());

@@ -6,11 +6,13 @@
 //! idle connection exists, so that limits on connections do not matter: a pick that reaches such a
 //! limit would make the workers close idle connections.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use strum::IntoStaticStr;
-use weir_balance::backends::judgement::{Estimate, estimate};
+use weir_balance::backends::attempt::AttemptRequest;
+use weir_balance::backends::availability::ClientMark;
+use weir_balance::backends::judgement::{EjectionFilter, Estimate, RequestProfile, estimate};
 use weir_balance::backends::policy::{
     AttemptedBackends, NoPick, PickRequest, PickState, PrefixRating, pick, prefix_ratings,
     sticky_pick,
@@ -235,8 +237,11 @@ pub enum Eligibility {
     /// At a limit for connections or requests.
     Full,
     Maint,
-    /// Ejected by a worker after failures under traffic.
+    /// It gets such a request only as a probe.
     Ejected,
+    /// Can be chosen for this request, but is ejected for others.
+    #[strum(serialize = "partly ejected")]
+    PartlyEjected,
     /// Down according to this node.
     Unavailable,
     #[strum(serialize = "weight 0")]
@@ -259,6 +264,10 @@ pub fn explain(
         let group = table.group(group);
         let protocol = listener.config.protocol;
         explanation.choice = Some(choice(group, protocol, &visible, now_micros));
+        if protocol == Protocol::Http {
+            let limit = handling::adaptive_limit(group, sketch, now_micros);
+            explanation.handling.extend(limit);
+        }
     }
     if listener.config.protocol == Protocol::Http {
         explanation.changes = explain_changes(table, listener, &explanation, sketch, &visible);
@@ -367,8 +376,8 @@ fn explain_changes(
         ))
     });
     let for_group = group.and_then(|group| {
-        let rules = group.rules.as_ref()?.without_secrets();
-        Some((format!("group {}", group.name), rules))
+        let rules = group.transport().rules.as_ref()?.without_secrets();
+        Some((format!("group {}", group.name()), rules))
     });
     let pick = explanation
         .choice
@@ -376,7 +385,7 @@ fn explain_changes(
         .and_then(|choice| choice.pick.ok());
     let backend = group
         .zip(pick)
-        .map(|(group, at)| &*group.backends[at.index()].id);
+        .map(|(group, at)| &*group.backends()[at.index()].id);
     let sent = sketch.head();
     let request = visible.head();
     let variables = Variables {
@@ -386,7 +395,7 @@ fn explain_changes(
         host: without_port(sketch.host.as_bytes()),
         public_port: listener.config.public_port_for(&listener.address),
         request_id: b"",
-        group: group.map_or("", |group| &group.name),
+        group: group.map_or("", |group| group.name()),
         shard: explanation.rulings.last().map_or("", |last| &last.rule),
         backend: backend.unwrap_or(""),
         status: explanation
@@ -471,13 +480,13 @@ fn choice(
         Protocol::Http => affinity(group, sketch),
         Protocol::Tcp => affinity_of_client(group, sketch.client),
     };
-    let hash = if group.policy.kind().needs_key() {
+    let hash = if group.policy().kind().needs_key() {
         affinity.place
     } else {
         None
     };
     let prefixes = if protocol == Protocol::Http {
-        group.prefixes.as_ref()
+        group.placement().prefixes.as_ref()
     } else {
         None
     };
@@ -485,51 +494,90 @@ fn choice(
     let ratings = text
         .as_ref()
         .map_or_else(Vec::new, |text| prefix_ratings(group, text));
+    let request = AttemptRequest {
+        group,
+        now_micros,
+        affinity,
+        text: None,
+        retries_max: 0,
+        has_idle: &|_| true,
+    };
+    let filter = ejection_filter(&request, protocol, sketch);
+    let is_excluded = |index: BackendIndex| {
+        group.backends()[index.index()].standing.is_ejected()
+            || filter.as_ref().is_some_and(|filter| filter.excludes(index))
+    };
+    let mut backends = (0..).map(BackendIndex).zip(group.backends());
+    let is_ignored = filter.is_some()
+        && !backends.any(|(index, backend)| backend.is_in_rotation() && !is_excluded(index));
     let ask = PickRequest {
         key: hash,
         text: text.as_ref(),
+        excluded: Some(&|index| is_excluded(index) && !is_ignored),
         has_idle: &|_| true,
         ..PickRequest::new(&AttemptedBackends::NONE, now_micros)
     };
-    let mut state = PickState::new(0, WorkerId(0), group.slot);
+    let mut state = PickState::new(0, WorkerId(0), group.slot());
     let sticks = sticky_pick(group, &affinity, &ask);
     BackendChoice {
         hash,
         preferred: affinity.preferred,
         sticks: sticks.is_some(),
         candidates: group
-            .backends
+            .backends()
             .iter()
             .enumerate()
             .map(|(at, backend)| CandidateBackend {
                 estimate: estimate(group, BackendIndex(at as u32)),
                 prefix: ratings.get(at).copied(),
-                ..standing(group, backend)
+                ..standing(group, backend, is_excluded(BackendIndex(at as u32)))
             })
             .collect(),
         pick: match sticks {
             Some(index) => Ok(index),
-            None if group.is_failover() && group.active_backend().is_none() => first_choice(group),
+            None if group.is_failover() && group.tiers().active_backend().is_none() => {
+                first_choice(group)
+            }
             None => pick(group, &mut state, &ask),
         },
     }
 }
 
+/// Returns the ejections that apply to a request, if its group has any.
+fn ejection_filter<'r>(
+    request: &'r AttemptRequest<'r>,
+    protocol: Protocol,
+    sketch: &HypotheticalRequest,
+) -> Option<EjectionFilter<'r>> {
+    let group = request.group;
+    // Otherwise the request would claim a URL class for nothing.
+    let needs_class =
+        protocol == Protocol::Http && group.backends().iter().any(Backend::is_ejected);
+    let profile = needs_class.then(|| RequestProfile {
+        class: group.history().classify(
+            without_port(sketch.host()),
+            sketch.path(),
+            request.now_micros,
+        ),
+        client: ClientMark::from(sketch.client.map(|client| SocketAddr::new(client, 0))),
+        is_repeatable: false,
+    });
+    EjectionFilter::new(request, profile)
+}
+
 /// Returns the backend with which `failover` would begin, in a table that no node serves.
 fn first_choice(group: &Group) -> Result<BackendIndex, NoPick> {
     (0..)
-        .zip(&group.backends)
+        .zip(group.backends())
         .filter(|(_, backend)| backend.is_in_rotation())
         .min_by_key(|(_, backend)| backend.tier)
         .map(|(index, _)| BackendIndex(index))
         .ok_or(NoPick::Nobody)
 }
 
-fn standing(group: &Group, backend: &Backend) -> CandidateBackend {
+fn standing(group: &Group, backend: &Backend, is_excluded: bool) -> CandidateBackend {
     let word = backend.standing.word();
-    let is_tried = word.standing().available && backend.standing.has_half_open_permits();
-    let is_usable = group.is_usable(word) || is_tried;
-    let is_backup = backend.tier.is_backup() || group.is_inactive(backend);
+    let is_backup = backend.tier.is_backup() || group.tiers().is_inactive(backend);
     CandidateBackend {
         in_flight: backend.load.in_flight(),
         estimate: None,
@@ -538,11 +586,12 @@ fn standing(group: &Group, backend: &Backend) -> CandidateBackend {
             BackendState::Maint => Eligibility::Maint,
             BackendState::Drain => Eligibility::Drain,
             BackendState::Ready if backend.weight == 0 => Eligibility::Weightless,
-            BackendState::Ready if is_usable && backend.is_full(&|_| true) => Eligibility::Full,
-            BackendState::Ready if is_usable && is_backup => Eligibility::Backup,
-            BackendState::Ready if is_usable => Eligibility::Yes,
             BackendState::Ready if !word.standing().available => Eligibility::Unavailable,
-            BackendState::Ready => Eligibility::Ejected,
+            BackendState::Ready if is_excluded => Eligibility::Ejected,
+            BackendState::Ready if backend.is_full(&|_| true) => Eligibility::Full,
+            BackendState::Ready if is_backup => Eligibility::Backup,
+            BackendState::Ready if backend.is_ejected() => Eligibility::PartlyEjected,
+            BackendState::Ready => Eligibility::Yes,
         },
     }
 }

@@ -413,8 +413,8 @@ impl Registry {
     /// Retires the slots of a group, or of a subset of one, and of its backends. Those that the
     /// next table needs are claimed again.
     pub(super) fn retire_group(&mut self, group: &Group) {
-        self.groups.retire(group.slot.0, self.last);
-        for backend in &group.backends {
+        self.groups.retire(group.slot().0, self.last);
+        for backend in group.backends() {
             self.backends.retire(backend.slot.0, self.last);
         }
     }
@@ -422,11 +422,15 @@ impl Registry {
     /// Gives the slot of a group, or of a subset of one, to a new name. The slots of its backends
     /// follow.
     pub(super) fn rename_group(&mut self, group: &Group, name: &Arc<str>) {
-        let from = (Arc::clone(&group.name), Arc::clone(&group.required));
-        let to = (Arc::clone(name), Arc::clone(&group.required));
+        let from = (
+            Arc::clone(group.shared_name()),
+            Arc::clone(group.required()),
+        );
+        let to = (Arc::clone(name), Arc::clone(group.required()));
         self.groups.rename(&from, to);
-        self.groups
-            .change(group.slot.0, |state| state.add_previous_name(&group.name));
+        self.groups.change(group.slot().0, |state| {
+            state.add_previous_name(group.shared_name())
+        });
     }
 
     /// Lets a group accept the sticky cookies of another name.

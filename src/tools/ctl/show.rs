@@ -182,12 +182,9 @@ fn backends(backends: &[Backend]) -> String {
 fn backend_status(backend: &Backend) -> String {
     let status = in_one_line(&backend.status);
     let reason = in_one_line(&backend.reason);
-    let until = match (backend.ejected_until_ms, backend.source.as_deref()) {
-        (Some(until), Some("ejection")) => {
-            format!(", until {}", time_text(Duration::from_millis(until)))
-        }
-        _ => String::new(),
-    };
+    let until = backend.ejected_until_ms.map_or_else(String::new, |due| {
+        format!(", next probe {}", time_text(Duration::from_millis(due)))
+    });
     let panic = if backend.used_in_panic {
         "; used anyway (panic mode)"
     } else {
@@ -197,16 +194,14 @@ fn backend_status(backend: &Backend) -> String {
         ("down", Some("node")) => format!("down, this node only: {reason}"),
         ("down", _) if backend.role.as_deref() == Some("replica") => format!("replica: {reason}"),
         ("up", _) if backend.role.is_some() => "up, primary".to_owned(),
-        ("down", Some(source)) => {
-            let source = in_one_line(source);
-            format!("down, {source}: {reason}{until}{panic}")
-        }
+        ("down", Some("ejection")) => format!("down, {reason}{until}{panic}"),
+        ("down", Some(source)) => format!("down, {}: {reason}", in_one_line(source)),
         (_, Some("node")) => format!("{status}, this node only"),
         ("unknown", None) if backend.slot.is_none() && !reason.is_empty() => reason,
         _ => status,
     };
     match &backend.avoided {
-        Some(why) => format!("{text}, avoided: {}", in_one_line(why)),
+        Some(why) => format!("{text}, {}", in_one_line(why)),
         None => text + if backend.backup { ", backup" } else { "" },
     }
 }

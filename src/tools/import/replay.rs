@@ -95,11 +95,11 @@ pub(crate) fn replay(
     listeners.sort_by_key(|listener| listener.config.tls.is_none());
     let groups = table.groups.iter().zip(&config.groups);
     let addresses = groups
-        .filter(|(group, written)| group.backends.len() == written.backends.len())
+        .filter(|(group, written)| group.backends().len() == written.backends.len())
         .map(|(group, _)| {
-            let backends = group.backends.iter();
+            let backends = group.backends().iter();
             (
-                &*group.name,
+                group.name(),
                 backends
                     .map(|backend| backend.address.to_string())
                     .collect(),
@@ -215,7 +215,7 @@ impl LogReplay<'_> {
             matches!(old, 400 | 408 | 413 | 429 | 499) || old == 401 && has_authentication;
         let is_same = match (explanation.outcome, request.responder) {
             (RouteOutcome::Group(group), LoggedResponder::Backend(name)) => {
-                let group = &*self.table.group(group).name;
+                let group = self.table.group(group).name();
                 let own = self
                     .hints
                     .old_names
@@ -224,7 +224,7 @@ impl LogReplay<'_> {
                 own.split('/').next() == Some(name)
             }
             (RouteOutcome::Group(group), LoggedResponder::Upstream(address)) => {
-                let group = &*self.table.group(group).name;
+                let group = self.table.group(group).name();
                 // nginx logs the name of an upstream that has no live server.
                 !address.contains(':')
                     || self
@@ -255,7 +255,7 @@ impl LogReplay<'_> {
     fn outcome(&self, listener: &Listener, explanation: &Explanation) -> String {
         let mut text = match explanation.outcome {
             RouteOutcome::Group(group) => {
-                format!("sends it to group {}", self.table.group(group).name)
+                format!("sends it to group {}", self.table.group(group).name())
             }
             _ => format!("responds with {}", local_status(explanation)),
         };

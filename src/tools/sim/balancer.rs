@@ -38,8 +38,6 @@ pub(super) struct Balancer {
     own: Vec<u32>,
     /// Whether picks take the balancer's own requests into account.
     counts_own: bool,
-    /// Whether any setting needs the counters of backends.
-    pub(super) counts: bool,
 }
 
 impl Balancer {
@@ -71,17 +69,16 @@ impl Balancer {
         Balancer {
             upkeep: LimitUpkeep::default(),
             workers: (0..workers)
-                .map(|at| LocalGroup::new(seed, WorkerId(at as u16), group.slot))
+                .map(|at| LocalGroup::new(seed, WorkerId(at as u16), group.slot()))
                 .collect(),
             recent: GroupRequestCount::new(group),
-            counts: uses_counters(group, config),
             tracker,
             rival: match entrant.chooser {
                 Chooser::Rival(kind) => Some(Rival::new(kind, group, number)),
                 Chooser::Weir => None,
             },
             others: hears.then_some(WorkerId(workers as u16)),
-            own: vec![0; group.backends.len()],
+            own: vec![0; group.backends().len()],
             counts_own: !is_snapshot,
             table: planned.table,
         }
@@ -120,16 +117,8 @@ impl Balancer {
     /// Sets the requests in flight from other nodes, by backend.
     pub(super) fn set_remote_loads(&self, others: impl Iterator<Item = u32>) {
         let Some(worker) = self.others else { return };
-        for (backend, count) in self.group().backends.iter().zip(others) {
+        for (backend, count) in self.group().backends().iter().zip(others) {
             backend.load.set(worker, count);
         }
     }
-}
-
-/// Returns whether any setting needs the counters of backends.
-fn uses_counters(group: &Group, config: &Config) -> bool {
-    let outlier = &group.outlier;
-    outlier.success_rate_stdev_factor > 0
-        || outlier.failure_percentage > 0
-        || config.groups[0].dynamic_weights.is_some()
 }

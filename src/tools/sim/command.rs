@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::replay::{self, Replay};
 use crate::scenario::{self, Conversations, KeyScenario, Scenario, Scoreboard};
-use crate::scoreboard::{self, Comparison};
+use crate::scoreboard::{self, SiteComparison};
 use crate::summary::{self, Row};
 use crate::{Entrant, RunResult, RunSettings, conversations, plot, rebalancing};
 use weir_cli::{Exit, Sim, output, stderr};
@@ -122,13 +122,13 @@ fn report_scoreboard(
         .collect();
     let invalid = |errors: ConfigErrors| (Exit::Config, errors.to_string());
     let runs = side_by_side(&sites, sim.jobs, |&(incident, seed)| {
-        Comparison::run(scenario, incident, seed)
+        SiteComparison::run(scenario, incident, seed)
     });
     let runs = runs
         .into_iter()
         .collect::<Result<Vec<_>, _>>()
         .map_err(invalid)?;
-    let worst: Vec<&Comparison> = runs
+    let worst: Vec<&SiteComparison> = runs
         .chunks(scenario.seeds as usize)
         .filter_map(|same| {
             same.iter()

@@ -232,7 +232,7 @@ const SINKHOLE: &str = "warmup = \"0s\"\nduration = \"20s\"\n\
 fn a26_a_sinkhole_is_closed_after_a_few_failures() {
     let scenario = load(SINKHOLE);
     let mut unguarded = rival(&scenario, "haproxy_leastconn");
-    let off = "outlier = { consecutive_5xx = 0, success_rate_stdev_factor = 0 }";
+    let off = "outlier = { consecutive_5xx = 0 }";
     unguarded.group = off.parse().unwrap();
     let bad = run(&scenario, &unguarded, 1);
     let share = |outcome: &RunResult| outcome.shares().nth(3).unwrap_or_default();
@@ -264,8 +264,7 @@ fn a34_retries_keep_to_their_budget_in_an_outage() {
     assert!((outcome.attempts as f64) <= most, "{}", outcome.attempts);
 }
 
-/// A recovered backend regains its share gradually. Outlier detection by success rate is off, so
-/// that only the crash can eject the backend.
+/// A recovered backend regains its share gradually.
 #[test]
 fn returning_backend_starts_slowly() {
     let text = |slow_start: &str| {
@@ -273,8 +272,6 @@ fn returning_backend_starts_slowly() {
             "warmup = \"12s\"\nduration = \"6s\"\n[traffic]\nrate = 300\n\
              [work]\nmean = \"5ms\"\n[[backends]]\ncount = 5\n\
              [[failure]]\nkind = \"crash\"\nat = \"1s\"\nlasts = \"6s\"\nbackend = 2\n\
-             [group.outlier]\nalways_eject_one = true\nbase_ejection_time = \"8s\"\n\
-             success_rate_stdev_factor = 0\n\
              [group.check]\nkind = \"tcp\"\ninterval = \"500ms\"\ninterval_down_max = \"500ms\"\n\
              slow_start = \"{slow_start}\"\n"
         )
@@ -292,20 +289,21 @@ fn returning_backend_starts_slowly() {
     }
 }
 
-/// Without health checks, an ejection ends by time, or by half-open requests.
+/// Without health checks, a probe ends an ejection, whatever chooses the backends.
 #[test]
 fn an_ejection_ends() {
-    for trials in [0, 3] {
-        let scenario = load(&format!(
-            "warmup = \"8s\"\nduration = \"6s\"\n[traffic]\nrate = 300\n\
-             [work]\nmean = \"5ms\"\n[[backends]]\ncount = 5\n\
-             [[failure]]\nkind = \"errors\"\nat = \"1s\"\nlasts = \"2s\"\nbackend = 2\n\
-             [group.outlier]\nbase_ejection_time = \"4s\"\nsuccess_rate_stdev_factor = 0\n\
-             half_open_requests = {trials}\n"
-        ));
-        let outcome = run(&scenario, &weir(&scenario, "round_robin"), 1);
+    let scenario = load(
+        "warmup = \"8s\"\nduration = \"6s\"\n[traffic]\nrate = 300\n\
+         [work]\nmean = \"5ms\"\n[[backends]]\ncount = 5\n\
+         [[failure]]\nkind = \"errors\"\nat = \"1s\"\nlasts = \"2s\"\nbackend = 2\n",
+    );
+    for entrant in [
+        weir(&scenario, "round_robin"),
+        rival(&scenario, "haproxy_leastconn"),
+    ] {
+        let outcome = run(&scenario, &entrant, 1);
         let share = outcome.shares().nth(2).unwrap_or_default();
-        assert!((0.85..1.15).contains(&share), "{trials} trials: {share}");
+        assert!((0.85..1.15).contains(&share), "{share}");
     }
 }
 
@@ -324,32 +322,6 @@ fn weights_that_move_keep_slow_backends_from_being_overloaded() {
     assert_eq!(moving.responded, moving.requests);
     let (still, moved) = (fixed.quantile(0.99), moving.quantile(0.99));
     assert!(moved < 0.5 * still, "{moved} {still}");
-}
-
-/// Every second response of one backend is an error. That rarely gives five failures in a row, and
-/// success rates are not compared, so only the error percentage detects it.
-#[test]
-fn a_share_of_failures_opens_a_breaker() {
-    let errors = |outlier: &str| {
-        let scenario = load(&format!(
-            "warmup = \"0s\"\nduration = \"30s\"\n[traffic]\nrate = 200\n\
-             [work]\nmean = \"5ms\"\n[[backends]]\ncount = 5\n\
-             [[failure]]\nkind = \"errors\"\nat = \"0s\"\nbackend = 2\nportion = 0.5\n\
-             [group]\npolicy = \"round_robin\"\n\
-             [group.outlier]\nconsecutive_5xx = 0\n\
-             success_rate_stdev_factor = 0\n{outlier}"
-        ));
-        let outcome = run(&scenario, &weir(&scenario, "round_robin"), 1);
-        outcome.failed[Failed::Error as usize]
-    };
-    let without = errors("");
-    // At least twenty attempts are needed; the check runs five times per second, and then there are
-    // three half-open requests at a time.
-    let with = errors(
-        "failure_percentage = 40\nfailure_percentage_request_volume = 20\nhalf_open_requests = 3",
-    );
-    assert!(without > 400, "{without}");
-    assert!((5..100).contains(&with), "{with} of {without}");
 }
 
 /// With retries left, clients do not notice a crash.

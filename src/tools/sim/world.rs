@@ -227,8 +227,8 @@ impl<'s> World<'s> {
             })
             .collect();
         let group = balancers[0].group();
-        let timeout = group.attempt_timeout().duration().as_secs_f64();
-        let weights = group.backends.iter().map(|one| one.weight).collect();
+        let timeout = group.attempts().attempt_timeout().duration().as_secs_f64();
+        let weights = group.backends().iter().map(|one| one.weight).collect();
         let probes = run.config.groups[0].probe.is_some();
         let mut outcome = RunResult::new(seed, scenario.duration, weights);
         let kinds = scenario.traffic.kinds.iter();

@@ -11,11 +11,7 @@ use crate::tally::Tally;
 const BEHIND: usize = 3;
 
 fn fleet() -> Fleet {
-    let keys = [(
-        "outlier",
-        "{ always_eject_one = true, base_ejection_time = \"1m\" }",
-    )];
-    Fleet::start(Settings::http_to(&[]), &keys, &[BEHIND])
+    Fleet::start(Settings::http_to(&[]), &[] as &[(&str, &str)], &[BEHIND])
 }
 
 #[test]

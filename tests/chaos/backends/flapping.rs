@@ -21,10 +21,6 @@ fn flapping_backend_changes_state_only_a_few_times() {
     let retry = "{ on = [\"connect-failure\", \"reset\", \"5xx\"] }";
     let keys = [
         ("retry", retry),
-        (
-            "outlier",
-            "{ always_eject_one = true, base_ejection_time = \"1s\" }",
-        ),
         ("check", "{ kind = \"http\", interval = \"400ms\" }"),
     ];
     let fleet = Fleet::start(Settings::http_to(&[]), &keys, &[]);

@@ -12,11 +12,9 @@ use crate::fleet::{Fleet, Size, now_ms};
 use crate::support::{Settings, eventually};
 use crate::tally::Tally;
 
-/// Returns group settings for passive detection only: one backend may be ejected, and returns after
-/// a timeout.
-fn by_traffic(size: Size) -> [(&'static str, String); 2] {
-    let outlier = "{ always_eject_one = true, base_ejection_time = \"1s\" }".to_owned();
-    [("outlier", outlier), ("retry", retry(size))]
+/// Returns the default group settings, with which traffic shows a failure first.
+fn by_traffic(size: Size) -> [(&'static str, String); 1] {
+    [("retry", retry(size))]
 }
 
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -30,8 +28,7 @@ const TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns group settings for detection by health checks only.
 fn by_checks(size: Size) -> [(&'static str, String); 3] {
-    let off = "{ consecutive_5xx = 0, consecutive_connect_failures = 0, \
-               success_rate_minimum_hosts = 1000 }";
+    let off = "{ max_ejection_percent = 0 }";
     let check = format!(
         "{{ kind = \"http\", interval = \"{INTERVAL:?}\", interval_fast = \"{INTERVAL:?}\", \
          timeout = \"{TIMEOUT:?}\", fall = {FALL}, interval_down_max = \"{INTERVAL:?}\" }}"
@@ -100,7 +97,7 @@ impl Case {
         let healed = load.elapsed();
         (self.end)(&fleet);
         fleet.becomes(self.victim, "up");
-        // If it has been suspended too, its next probe may be seconds away.
+        // If it is still ejected for some requests, its next probe may be seconds away.
         let served = || fleet.thought_of(self.victim)["requests"]["200"].as_u64();
         let served_before = served();
         eventually("it serves a request", || served() > served_before);

@@ -10,14 +10,10 @@ use crate::tally::Tally;
 /// Enough retries to find a live backend while half of the group is dead and not yet detected.
 /// The backends die one after the other, so several of them may reset the same request.
 /// Without a queue, no request waits for the end of the outage. Everything else keeps its default.
-const KEYS: [(&str, &str); 5] = [
+const KEYS: [(&str, &str); 4] = [
     ("queue", "{ length_max = 0 }"),
     ("retries", "5"),
     ("retry", "{ after_reset_max = 5 }"),
-    (
-        "outlier",
-        "{ base_ejection_time = \"1s\", max_ejection_time = \"2s\" }",
-    ),
     (
         "check",
         "{ kind = \"http\", interval = \"500ms\", interval_down_max = \"1s\" }",

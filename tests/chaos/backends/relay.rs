@@ -9,13 +9,7 @@ fn connections_to_a_dead_backend_go_to_another() {
     let size = Size::wanted();
     // The rate is limited, because every request opens a new connection.
     let rate = size.rate.min(2000);
-    let keys = [
-        ("retries", "5"),
-        (
-            "outlier",
-            "{ max_ejection_percent = 50, base_ejection_time = \"1s\" }",
-        ),
-    ];
+    let keys = [("retries", "5")];
     let fleet = Fleet::start(Settings::tcp_to(&[]), &keys, &[]);
     let load = fleet.load(rate, true);
     load.run_for(size.pause);

@@ -156,10 +156,7 @@ impl Stage {
             // that a deploy is stopping.
             ("retries", "3"),
             ("retry", &*retry),
-            (
-                "outlier",
-                "{ max_ejection_percent = 50, base_ejection_time = \"1s\" }",
-            ),
+            ("outlier", "{ max_ejection_time = \"2s\" }"),
             (
                 "check",
                 "{ kind = \"http\", interval = \"1s\", interval_down_max = \"1s\" }",

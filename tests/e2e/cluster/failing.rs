@@ -1,5 +1,6 @@
 //! Two of three backends fail in a way that only the first of three nodes can see. One second after
-//! that node has detected it, no node sends them requests any more.
+//! that node has detected it, no client of any node sees their failures. If only responses show
+//! them, the other nodes need about half of the evidence.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -13,9 +14,7 @@ use crate::support::{
 
 const REQUESTS: usize = 10_000;
 
-/// Ejections that last longer than any test.
-const EJECTION: &str = "{ max_ejection_percent = 100, base_ejection_time = \"1h\", \
-                        max_ejection_time = \"1h\" }";
+const EJECTION: &str = "{ max_ejection_percent = 100 }";
 
 const NO_CHECK: &str = "{ kind = \"none\" }";
 
@@ -92,10 +91,25 @@ fn backends_that_refuse_connections_are_used_by_no_node() {
 
 #[test]
 #[ignore = "takes a while"]
-fn backends_that_return_500_are_used_by_no_node() {
+fn backends_that_return_500_are_ejected_sooner_by_further_nodes() {
     let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
-    check_that_no_node_uses_them(&start(NO_CHECK, [&one, &two]));
+    let cluster = start(NO_CHECK, [&one, &two]);
+    let errors = |node: &Proxy| {
+        let mut client = node.client();
+        (0..200).filter(|_| client.get("/").status() == 500).count()
+    };
+    let first = errors(&cluster.started[0]);
+    for node in &cluster.started[1..] {
+        eventually_within(PATIENCE, "it knows of both ejections", || {
+            ["b1", "b2"].iter().all(|id| {
+                let backend = node.api().get(&format!("/v1/backends/{id}")).expect(200);
+                backend["items"][0]["ejection"]["disputed"].is_string()
+            })
+        });
+        let later = errors(node);
+        assert!((1..first).contains(&later), "{later} of {first}");
+    }
 }
 
 #[test]

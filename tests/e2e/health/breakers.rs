@@ -1,37 +1,10 @@
-//! Circuit breakers: limits of a group, and failure rates that eject a backend or open the breaker
-//! of the whole group.
+//! Circuit breakers: limits of a group, and failure rates that open its breaker.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
-use serde_json::Value;
-
-use super::{becomes, thought_of};
 use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
-
-/// A backend that responds with its name. While `ill` is set, it responds with 500 to every second
-/// request, so never twice in a row.
-struct Flaky {
-    ill: Arc<AtomicBool>,
-    upstream: Upstream,
-}
-
-impl Flaky {
-    fn named(name: &'static str) -> Flaky {
-        let ill = Arc::new(AtomicBool::new(false));
-        let (is_ill, turn) = (Arc::clone(&ill), AtomicUsize::new(0));
-        let upstream = Upstream::http(move |_| {
-            let fails = turn.fetch_add(1, Relaxed) % 2 == 0;
-            if fails && is_ill.load(Relaxed) {
-                ServerResponse::new(500, "", b"ill")
-            } else {
-                ServerResponse::text(name)
-            }
-        });
-        Flaky { ill, upstream }
-    }
-}
 
 fn overflows(proxy: &Proxy, limit: &str) -> f64 {
     let labels = [("group", "app"), ("limit", limit)];
@@ -47,10 +20,6 @@ fn state_of_group(proxy: &Proxy) -> f64 {
         .expect("a group has a state")
 }
 
-fn breaker(proxy: &Proxy, id: &str) -> Value {
-    thought_of(proxy, id)["breaker"].clone()
-}
-
 /// Sends requests until a condition holds: one at a time, from clients on several workers.
 fn ask_until(proxy: &Proxy, what: &str, mut is_so: impl FnMut() -> bool) {
     eventually(what, || {
@@ -59,127 +28,6 @@ fn ask_until(proxy: &Proxy, what: &str, mut is_so: impl FnMut() -> bool) {
         }
         is_so()
     });
-}
-
-/// Starts a proxy that ejects the backend `flaky` for `open_time` once it has failed often enough.
-fn beside_flaky(well: &Upstream, flaky: &Flaky, open_time: &str) -> Proxy {
-    flaky.ill.store(true, Relaxed);
-    let keys = "failure_percentage = 40, failure_percentage_request_volume = 20, \
-                half_open_requests = 3";
-    Settings::http_to(&[])
-        .workers("2")
-        .group_with(
-            "outlier",
-            &format!("{{ {keys}, base_ejection_time = {open_time:?} }}"),
-        )
-        .group_with("check", "{ slow_start = \"1m\" }")
-        .member(well, "id = \"well\"")
-        .member(&flaky.upstream, "id = \"flaky\"")
-        .start()
-}
-
-fn state_of_flaky(proxy: &Proxy) -> Option<f64> {
-    let labels = [("backend", "flaky")];
-    proxy.metrics().sum("weir_breaker_backend_state", &labels)
-}
-
-#[test]
-fn error_rate_ejects_a_backend() {
-    let (well, flaky) = (Upstream::named("well"), Flaky::named("flaky"));
-    let proxy = beside_flaky(&well, &flaky, "1h");
-    ask_until(&proxy, "the breaker opens", || {
-        breaker(&proxy, "flaky")["state"] == "open"
-    });
-    let thought = thought_of(&proxy, "flaky");
-    assert_eq!(
-        (&thought["source"], &thought["reason"]),
-        (&"ejection".into(), &"failure_percentage".into())
-    );
-    assert_eq!(state_of_flaky(&proxy), Some(2.0));
-    assert_eq!(breaker(&proxy, "flaky")["group"]["state"], "closed");
-    for _ in 0..20 {
-        assert_eq!(proxy.client().get("/").text(), "well");
-    }
-}
-
-#[test]
-fn failed_probe_ejects_a_backend_for_longer_and_successful_ones_readmit_it() {
-    let (well, flaky) = (Upstream::named("well"), Flaky::named("flaky"));
-    let proxy = beside_flaky(&well, &flaky, "1s");
-    let began = SystemTime::now();
-    let mut thought = Value::Null;
-    // One of the first two half-open probes fails.
-    ask_until(&proxy, "the breaker opens again", || {
-        thought = thought_of(&proxy, "flaky");
-        thought["breaker"]["state"] == "open" && thought["ejection"]["times"].as_u64() >= Some(2)
-    });
-    let until = Duration::from_millis(thought["ejected_until_ms"].as_u64().unwrap());
-    let both = (UNIX_EPOCH + until).duration_since(began).unwrap();
-    assert!(both >= Duration::from_secs(1 + 2), "{both:?}");
-    flaky.ill.store(false, Relaxed);
-    let before = flaky.upstream.request_count();
-    eventually("the breaker is half-open again", || {
-        state_of_flaky(&proxy) == Some(1.0)
-    });
-    ask_until(&proxy, "the breaker closes", || {
-        breaker(&proxy, "flaky")["state"] == "closed"
-    });
-    assert!(flaky.upstream.request_count() >= before + 3);
-    let thought = thought_of(&proxy, "flaky");
-    assert_eq!(thought["status"], "up");
-    assert!(thought["ramp_percent"].as_u64() < Some(100), "{thought}");
-    let log = proxy.stderr();
-    assert!(log.contains("half-open probes passed"), "{log}");
-}
-
-#[test]
-fn half_open_backend_gets_exactly_the_configured_number_of_probes() {
-    let well = Upstream::named("well");
-    let (hold, failing) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicBool::new(true)),
-    );
-    let fails = Arc::clone(&failing);
-    let (counted, held) = (Arc::new(AtomicUsize::new(0)), Arc::clone(&hold));
-    let counts = Arc::clone(&counted);
-    let slow = Upstream::http(move |_| {
-        if fails.load(Relaxed) {
-            return ServerResponse::new(500, "", b"ill");
-        }
-        counts.fetch_add(1, Relaxed);
-        while held.load(Relaxed) {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        ServerResponse::text("slow")
-    });
-    let proxy = Settings::http_to(&[])
-        .workers("2")
-        .group_with(
-            "outlier",
-            "{ consecutive_5xx = 0, failure_percentage = 50, half_open_requests = 4, \
-             failure_percentage_request_volume = 10, base_ejection_time = \"300ms\" }",
-        )
-        .member(&well, "id = \"well\"")
-        .member(&slow, "id = \"slow\"")
-        .start();
-    ask_until(&proxy, "the breaker opens", || {
-        breaker(&proxy, "slow")["state"] == "open"
-    });
-    hold.store(true, Relaxed);
-    failing.store(false, Relaxed);
-    eventually("the breaker is half-open", || {
-        breaker(&proxy, "slow")["state"] == "half_open"
-    });
-    std::thread::scope(|scope| {
-        for _ in 0..40 {
-            scope.spawn(|| drop(proxy.client().get("/")));
-        }
-        eventually("all probes are in flight", || counted.load(Relaxed) == 4);
-        std::thread::sleep(Duration::from_millis(300));
-        assert_eq!(counted.load(Relaxed), 4, "the limit holds across workers");
-        hold.store(false, Relaxed);
-    });
-    becomes(&proxy, "slow", "up");
 }
 
 /// Starts a proxy whose group opens its breaker for `open_time` if this backend does not respond.

@@ -1,5 +1,5 @@
 //! With one healthy backend of three, it serves every request, however the others fail. Also covers
-//! how panic mode changes that.
+//! panic mode, which begins without that one.
 
 use std::time::Duration;
 
@@ -10,15 +10,11 @@ use crate::support::{Proxy, ServerResponse, Settings, Upstream, closed_port, eve
 
 const REQUESTS: usize = 10_000;
 
-/// Ejections that last longer than any test, even on a busy machine.
-const EJECTION: &str =
-    "max_ejection_percent = 100, base_ejection_time = \"1h\", max_ejection_time = \"1h\"";
-
 /// Returns a group whose first backend is healthy; the others are `b1` and `b2`.
 fn settings(healthy: &Upstream) -> Settings {
     Settings::http_to(&[])
         .workers("2")
-        .group_with("outlier", &format!("{{ {EJECTION} }}"))
+        .group_with("outlier", "{ max_ejection_percent = 100 }")
         .member(healthy, "id = \"b0\"")
 }
 
@@ -115,18 +111,17 @@ fn panic_mode_is_shown_wherever_health_is_shown() {
     let healthy = Upstream::named("healthy");
     let broken = || Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let (one, two) = (broken(), broken());
-    let outlier = format!("{{ {EJECTION}, panic_threshold = 50 }}");
-    let mut settings = settings(&healthy).member(&one, B1).member(&two, B2);
-    settings.groups[0].keys.retain(|(key, _)| key != "outlier");
-    let proxy = settings.group_with("outlier", &outlier).start();
+    let proxy = settings(&healthy).member(&one, B1).member(&two, B2).start();
     let api = proxy.api();
     let panics = || api.get("/v1/status").expect(200)["groups"][0]["panics"] == true;
     eventually("two are ejected", || {
         (0..20).for_each(|_| drop(proxy.client().get("/")));
-        panics()
+        ["b1", "b2"].map(|id| thought_of(&proxy, id)["status"] == "down") == [true; 2]
     });
-    let errors = (0..30).filter(|_| proxy.client().get("/").status() == 500);
-    assert!(errors.count() > 10, "ejected backends are used");
+    assert!(!panics());
+    proxy.ctl().run("backend drain app b0");
+    eventually("no other backend is left", panics);
+    assert_eq!(proxy.client().get("/").status(), 500);
     assert_eq!(thought_of(&proxy, "b1")["group_panics"], true);
     assert_eq!(thought_of(&proxy, "b1")["used_in_panic"], true);
     assert_eq!(thought_of(&proxy, "b0")["used_in_panic"], false);
@@ -139,15 +134,13 @@ fn panic_mode_is_shown_wherever_health_is_shown() {
     }
     let asked = json!({"path": "/"});
     assert_eq!(api.post("/v1/explain", asked).expect(200)["panics"], true);
-    let log = proxy.stderr();
-    let begins = "group app: only 1 of 3 backends healthy, sending to all (panic_threshold = 50)";
-    assert!(log.contains("WARN") && log.contains(begins), "{log}");
+    let begins = "group app: no backend works, using ejected ones (panic mode)";
+    eventually("it is logged", || proxy.stderr().contains(begins));
 
     let passed = json!({"server_id": "b1"});
     api.post("/v1/rpc/health_check_passed", passed).expect(200);
     becomes(&proxy, "b1", "up");
-    assert!(!panics());
-    let log = proxy.stderr();
-    let ends = "group app: panic mode ends, 2 of 3 backends healthy";
-    assert!(log.contains(ends), "{log}");
+    eventually("panic mode ends", || {
+        !panics() && proxy.stderr().contains("group app: panic mode ends")
+    });
 }

@@ -2,13 +2,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
 
 fn ejections(proxy: &Proxy) -> f64 {
     let metrics = proxy.metrics();
     metrics.count("weir_backend_ejections_total", &[])
+}
+
+/// Returns the most probes that a backend can have got since `began`.
+fn probes_max(began: Instant) -> usize {
+    began.elapsed().as_secs() as usize
 }
 
 /// Runs clients during `during`; returns the number of responses and the statuses of failed ones.
@@ -44,6 +49,7 @@ fn backend_that_dies_under_load_fails_no_get() {
     let [one, two, dying] = ["one", "two", "three"].map(Upstream::named);
     let address = dying.address();
     let proxy = Settings::http_to(&[&one, &two, &dying]).start();
+    let began = Instant::now();
     let (responses, bad) = under_load(&proxy, CLIENTS, || {
         dying.drop_by_reset();
         eventually("the dead backend is ejected", || ejections(&proxy) == 1.0);
@@ -56,7 +62,7 @@ fn backend_that_dies_under_load_fails_no_get() {
     );
     // Three failures in a row eject the backend. More are possible, because every client may
     // already have had a request in flight.
-    let most = (3 + CLIENTS) as f64;
+    let most = (3 + CLIENTS + probes_max(began)) as f64;
     assert!((3.0..=most).contains(&failures), "{failures}");
 }
 
@@ -66,13 +72,15 @@ fn backend_that_responds_with_500_is_ejected_if_others_succeed() {
     let broken = Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let proxy = Settings::http_to(&[&one, &broken, &two]).start();
     let mut client = proxy.client();
+    let began = Instant::now();
     let errors = (0..60).filter(|_| client.get("/").status() == 500).count();
-    assert_eq!((errors, broken.request_count()), (10, 10));
+    assert_eq!(errors, 10);
+    assert!(broken.request_count() <= 10 + probes_max(began));
     assert_eq!(ejections(&proxy), 1.0);
 }
 
 #[test]
-fn ejection_is_listed_with_its_end_and_ends_when_an_operator_sets_the_backend_ready() {
+fn ejection_is_listed_with_its_next_probe_and_ends_when_an_operator_sets_the_backend_ready() {
     let one = Upstream::named("ok");
     let broken = Upstream::http(|_| ServerResponse::new(500, "", b"broken"));
     let proxy = Settings::http_to(&[&one, &broken]).start();
@@ -81,12 +89,13 @@ fn ejection_is_listed_with_its_end_and_ends_when_an_operator_sets_the_backend_re
     let listed = || proxy.ctl().run("backend list app");
     let told = listed();
     assert!(
-        told.contains("down, ejection: ") && told.contains(", until 2"),
+        told.contains("down, ejected: ") && told.contains(", next probe 2"),
         "{told}"
     );
+    assert_eq!(proxy.metrics().sum("weir_backend_ejected", &[]), Some(1.0));
     let ready = format!("backend enable app {}", broken.address());
     proxy.ctl().run(&ready);
-    assert!(!listed().contains("ejection"), "{}", listed());
+    assert!(!listed().contains("ejected"), "{}", listed());
     let before = broken.request_count();
     (0..4).for_each(|_| drop(client.get("/")));
     assert!(broken.request_count() > before);
@@ -150,6 +159,7 @@ fn backend_with_truncated_or_malformed_responses_is_ejected() {
             }
         });
         let proxy = Settings::http_to(&[&cutting, &good]).start();
+        let began = Instant::now();
         for _ in 0..30 {
             let mut wire = proxy.connect();
             wire.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
@@ -160,7 +170,10 @@ fn backend_with_truncated_or_malformed_responses_is_ejected() {
             );
         }
         let failures = cutting.request_count();
-        assert!((5..=12).contains(&failures), "{failures}: {text}");
+        assert!(
+            (5..=12 + probes_max(began)).contains(&failures),
+            "{failures}: {text}"
+        );
         assert_eq!(ejections(&proxy), 1.0);
         let metrics = proxy.metrics();
         let cause = [("cause", "consecutive_broken_responses")];
@@ -234,11 +247,12 @@ fn sticky_client_leaves_a_backend_that_does_not_respond() {
         .start();
     let mut client = proxy.client();
     let home: usize = client.get("/").text().parse().unwrap();
+    let began = Instant::now();
     broken.store(home, Relaxed);
     let other = (1 - home).to_string();
     (0..20).for_each(|_| assert_eq!(client.get("/").text(), other));
     assert_eq!(ejections(&proxy), 1.0);
     let asked = servers[home].request_count();
     (0..20).for_each(|_| assert_eq!(client.get("/").text(), other));
-    assert_eq!(servers[home].request_count(), asked);
+    assert!(servers[home].request_count() <= asked + probes_max(began));
 }

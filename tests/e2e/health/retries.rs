@@ -161,12 +161,12 @@ fn silent_backend_is_abandoned_after_per_try_timeout() {
     let failures = hole.request_count();
     assert!(
         (5..=12).contains(&failures),
-        "then it is suspended: {failures}"
+        "then it is ejected: {failures}"
     );
     let took = started.elapsed();
     assert!(took > Duration::from_secs(5), "{took:?}");
     eventually("the backend is reported", || {
-        proxy.stderr().contains("is avoided: it does not respond")
+        proxy.stderr().contains("ejected: it does not respond")
     });
     proxy.wait_for_metric("weir_backend_in_flight", &[], 0.0);
 }

@@ -69,14 +69,7 @@ fn operator_overrides_verdict_which_overrides_heartbeat_and_check() {
 fn health_check_passed_readmits_an_ejected_backend() {
     let ill = Upstream::http(|_| ServerResponse::new(500, "", b"ill"));
     let one = Upstream::named("one");
-    // Failure rates are evaluated once per interval, and only if both backends have responded often
-    // enough.
-    let outlier = "{ failure_percentage = 50, \
-                   failure_percentage_request_volume = 5, interval = \"1s\", \
-                   consecutive_5xx = 0, max_ejection_percent = 50, base_ejection_time = \"1h\", \
-                   max_ejection_time = \"1h\" }";
     let proxy = Settings::http_to(&[])
-        .group_with("outlier", outlier)
         .member(&one, "id = \"one\"")
         .member(&ill, "id = \"ill\"")
         .start();
@@ -86,20 +79,20 @@ fn health_check_passed_readmits_an_ejected_backend() {
     });
     let thought = thought_of(&proxy, "ill");
     assert_eq!(thought["source"], "ejection");
-    assert_eq!(thought["reason"], "failure_percentage");
+    assert_eq!(
+        thought["reason"],
+        "ejected: it fails requests that other backends serve"
+    );
     assert_eq!(thought["ejection"]["breaker"], "open");
     for _ in 0..6 {
         assert_eq!(proxy.client().get("/").text(), "one");
     }
     let listed = proxy.ctl().run("backend list app");
-    assert!(
-        listed.contains("down, ejection: failure_percentage"),
-        "{listed}"
-    );
+    assert!(listed.contains("down, ejected: it fails"), "{listed}");
     let passed = proxy.ctl().run("rpc health_check_passed server_id=ill");
     assert!(!passed.is_empty());
     becomes(&proxy, "ill", "up");
-    let labels = [("cause", "failure_percentage")];
+    let labels = [("cause", "consecutive_5xx")];
     let metrics = proxy.metrics();
     assert_eq!(
         metrics.sum("weir_backend_ejections_total", &labels),

@@ -26,11 +26,11 @@ fn adaptive(upstreams: [&Upstream; 3], retries: &str) -> Settings {
 }
 
 #[test]
-fn failing_backend_is_avoided_and_says_so() {
+fn failing_backend_gets_little_traffic_and_says_so() {
     let (one, two) = (Upstream::named("one"), Upstream::named("two"));
     let broken = Upstream::http(|_| ServerResponse::new(404, "", b"broken"));
     let proxy = adaptive([&one, &two, &broken], "0").start();
-    let line = "backend app/slow is avoided: its rate of errors";
+    let line = "backend app/slow is unreliable: its rate of errors";
     eventually("the backend is reported", || {
         shares(&proxy, 10, ["one", "two", "broken"]);
         proxy.stderr().contains(line)

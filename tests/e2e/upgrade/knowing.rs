@@ -128,7 +128,6 @@ fn health_and_history_of_backends_survive_an_upgrade() {
     let check = "{ kind = \"tcp\", interval = \"200ms\", rise = 100 }";
     let mut proxy = Settings::http_to(&[])
         .section("[upgrade]\nsocket = \"DIRECTORY/up.sock\"")
-        .group_with("outlier", "{ always_eject_one = true }")
         .group_with("check", "{ heartbeat_timeout = \"1h\" }")
         .member(&good, "id = \"good\"")
         .member(&bad, "id = \"bad\"")
@@ -161,16 +160,16 @@ fn health_and_history_of_backends_survive_an_upgrade() {
     let asked = bad.request_count();
     drop(client);
 
+    let began = std::time::Instant::now();
     assert_eq!(proxy.take_over().wait().unwrap().code(), Some(0));
     let mut other = crate::support::Client::connect(proxy.address_of("other"));
     for _ in 0..20 {
         assert_eq!(proxy.client().get("/").text(), "good");
         assert_eq!(other.get("/").text(), "good");
     }
-    assert_eq!(
-        bad.request_count(),
-        asked,
-        "the ejected backend gets no requests"
+    assert!(
+        bad.request_count() <= asked + began.elapsed().as_secs() as usize,
+        "the ejected backend gets only probes"
     );
     let failures = proxy
         .metrics()

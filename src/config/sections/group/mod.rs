@@ -124,10 +124,11 @@ section! {
         /// Further requests wait in [group.queue], or get 503 at once if that is turned off. A
         /// number also counts the connections of tcp listeners.
         ///
-        /// With "auto", weir finds a concurrency limit by itself when responses are late and
-        /// clients give up. It applies only to the URLs that are late, and ends when the backends
-        /// keep up again. It can also hold back requests that the backends could serve, so read the
-        /// page on overload first. By default, and with "none", there is no limit.
+        /// With "auto", backends that fall behind get only as many requests as they respond to
+        /// promptly. This adaptive concurrency limit starts when responses are late and clients
+        /// give up, and ends unless it makes them quicker. That check can delay requests for some
+        /// seconds, so read the page on overload first. By default, and with "none", there is no
+        /// limit.
         requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use crate::reader::fields::{MINUTE, SECOND};
+use crate::reader::fields::SECOND;
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
 
+const CONSECUTIVE_5XX: u32 = 5;
+
 section! {
-    /// Outlier detection: ejects backends whose live traffic fails. Names and defaults are Envoy's,
-    /// except for max_ejection_percent and panic mode. Consecutive failures are counted over all
-    /// workers, and the worker that sees the last one ejects the backend at once. A gRPC call
-    /// counts by its grpc-status. 0 turns a criterion off.
+    /// Outlier detection, also known as a passive health check or the circuit breaker of a backend.
+    /// A backend that fails or hangs while others work is ejected: it gets only probes, until it
+    /// serves one. Consecutive failures are counted over all workers, and 0 turns such a key off. A
+    /// gRPC call counts by its grpc-status. With outlier = false, no backend is ejected, and only
+    /// "adaptive" takes errors into account.
     pub struct Outlier {
         /// Consecutive failures: a status of 500 and above, an invalid response, a
         /// connection reset before the response, or a response timeout. They eject a backend only
@@ -19,7 +22,7 @@ section! {
         /// return 40 good responses meanwhile; with fewer, more failures are needed, such as 10 if
         /// there are two other backends. The more the others fail, the more failures are needed,
         /// and if all fail alike, none is ejected.
-        consecutive_5xx: u32 = 5, in 0..=100_000;
+        consecutive_5xx: u32 = CONSECUTIVE_5XX, in 0..=100_000;
         /// Consecutive responses that were aborted, or became invalid, after they had begun; a
         /// complete response resets the count.
         consecutive_broken_responses: u32 = 5, in 0..=100_000;
@@ -28,57 +31,55 @@ section! {
         /// Number of clients that must see failures. Those of the others, which saw most, do not
         /// count: with 3, a client that asks for URLs that always fail ejects no backend, even from
         /// two addresses. An IPv6 network of 48 bits is one client. If a proxy in front of weir is
-        /// not in trusted_proxies, all its clients are one, and only failed connects eject. With
-        /// fewer clients, a backend that serves none of their requests is still avoided for these
-        /// clients. Use 1 if no strangers can send requests. Failed connects always count.
+        /// not in trusted_proxies, all its clients count as one. With fewer clients, a backend that
+        /// serves none of their requests is still ejected for these clients. Use 1 if no strangers
+        /// can send requests. Failed connects always count.
         clients_min: u32 = 3, in 1..=8;
-        /// Maximum percentage of backends that may be ejected at one time, rounded down. Failed
-        /// connects eject a backend whatever the percentage, but never the last usable one. Envoy's
-        /// default is 10, which allows no ejection in a group of fewer than ten backends unless
-        /// always_eject_one is set. With 0, backends are not suspended either, and only "adaptive"
-        /// takes errors into account.
+        /// Consecutive failures eject a backend only while at most this percentage of the group is
+        /// ejected then, rounded down. Failed connects and hangs eject a backend whatever the
+        /// percentage. Envoy's default is 10. 0 is the same as outlier = false.
         max_ejection_percent: u32 = 50, in 0..=100;
-        /// Allow the ejection of one backend whatever the percentage, unless it is the only one.
-        always_eject_one: bool = false;
-        /// Duration of the first ejection; the second lasts twice as long, the third three times as
-        /// long, and so on. Health checks that pass again end an ejection early only if failed
-        /// connection attempts caused it, or if HTTP or gRPC checks had failed too. While the other
-        /// backends fail, hang or are full, an ejected one gets a request each second, and returns
-        /// after three good responses in a row.
-        base_ejection_time: Duration = 30 * SECOND;
-        /// Maximum duration of an ejection; at least base_ejection_time.
-        max_ejection_time: Duration = (5 * MINUTE).max(base_ejection_time);
-        /// Time between two evaluations of success rates.
-        interval: Duration = 10 * SECOND;
-        /// Success rate: eject backends that are this many standard deviations, in thousandths,
-        /// below the mean.
-        success_rate_stdev_factor: u32 = 1900, in 0..=100_000;
-        /// Minimum number of backends with enough requests to compute a mean.
-        success_rate_minimum_hosts: u32 = 5, in 1..=100_000;
-        /// Minimum number of requests in the interval for a backend to be compared.
-        success_rate_request_volume: u32 = 100, in 1..=1_000_000_000;
-        /// Eject a backend when this percentage of its attempts in the last ten seconds has failed,
-        /// however well the other backends do.
-        failure_percentage: u32 = 0, in 0..=100;
-        /// Minimum number of attempts in those ten seconds to apply that percentage.
-        failure_percentage_request_volume: u32 = 50, in 1..=1_000_000_000;
-        /// Live requests, over all workers, that must succeed after the ejection time before the
-        /// backend is used normally again; 0: the time alone is enough. If clients_min clients see
-        /// one fail, the backend is ejected again.
-        half_open_requests: u32 = 0, in 0..=10;
-        /// Panic mode: if less than this percentage of a group is healthy, backends that were
-        /// ejected for their responses are used as well, but not those that fail health checks,
-        /// heartbeats or connection attempts (see check.fail_open). 0: off.
-        panic_threshold: u32 = 0, in 0..=100;
+        /// Deprecated. Allows one ejection whatever the percentage.
+        always_eject_one: bool = false, deprecated "raise max_ejection_percent";
+        /// Deprecated, and without effect: a probe ends an ejection.
+        base_ejection_time: Duration = 30 * SECOND, deprecated "remove it, since it has no effect";
+        /// The first probe of an ejected backend is due after a second, and later ones after up to
+        /// four. This wait doubles each time that the backend is ejected within 30 seconds of its
+        /// return, up to this limit.
+        max_ejection_time: Duration = 20 * SECOND;
+        /// Deprecated, and without effect.
+        interval: Duration = 10 * SECOND, deprecated "remove it, since it has no effect";
+        /// Deprecated, and without effect.
+        success_rate_stdev_factor: u32 = 1900, in 0..=100_000,
+            deprecated "remove it, since it has no effect";
+        /// Deprecated, and without effect.
+        success_rate_minimum_hosts: u32 = 5, in 1..=100_000,
+            deprecated "remove it, since it has no effect";
+        /// Deprecated, and without effect.
+        success_rate_request_volume: u32 = 100, in 1..=1_000_000_000,
+            deprecated "remove it, since it has no effect";
+        /// Deprecated. Its only effect is that consecutive_5xx = 0 counts as the default.
+        failure_percentage: u32 = 0, in 0..=100,
+            deprecated "remove it, since percentages eject no backend; use consecutive_5xx";
+        /// Deprecated, and without effect.
+        failure_percentage_request_volume: u32 = 50, in 1..=1_000_000_000,
+            deprecated "remove it, since it has no effect";
+        /// Deprecated, and without effect.
+        half_open_requests: u32 = 0, in 0..=10,
+            deprecated "remove it, since it has no effect";
+        /// Deprecated, and without effect: ejections are ignored when no backend works.
+        panic_threshold: u32 = 0, in 0..=100,
+            deprecated "remove it, since it has no effect";
     }
-    then check_outlier
+    then keep_ejecting, false Outlier { max_ejection_percent: 0, ..Outlier::default() }
 }
 
-fn check_outlier(outlier: &mut Outlier, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if let Some(written) = keys.get("max_ejection_time")
-        && outlier.max_ejection_time < outlier.base_ejection_time
-    {
-        let what = "is shorter than base_ejection_time";
-        reader.error(written.place, what, "write at least base_ejection_time");
+/// Keeps ejection on in a group that has relied on a deprecated key for it.
+fn keep_ejecting(outlier: &mut Outlier, _: &Value<'_>, _: &mut Reader<'_>) {
+    if outlier.always_eject_one {
+        outlier.max_ejection_percent = outlier.max_ejection_percent.max(1);
+    }
+    if outlier.failure_percentage > 0 && outlier.consecutive_5xx == 0 {
+        outlier.consecutive_5xx = CONSECUTIVE_5XX;
     }
 }

@@ -1,14 +1,10 @@
 //! Gives the removed keys of a stored group their meaning, by the keys that replace them.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
-use super::outlier::Outlier;
 use super::policy::PolicyKind;
 use crate::reader::declare::Field as _;
 use crate::reader::removed_keys::{JsonTable, REMOVED, get, removed_keys};
-use crate::reader::units;
 
 /// Returns the terms that a node reports in addition to its vocabulary. Without them, a node of
 /// 0.10 would reject a change that uses a removed key.
@@ -47,10 +43,6 @@ pub fn add_replacements(group: &mut JsonTable) {
         let old = "outlier.consecutive_gateway_failure";
         copy(group, old, "outlier.consecutive_5xx");
     }
-    let is_on = |path| get(group, path).is_some_and(|percent| percent != 0);
-    if is_on("breaker.error_percent") && !is_on("outlier.failure_percentage") {
-        add_failure_percentage(group);
-    }
 }
 
 /// Replaces all removed keys of a group, so that a file may have it. Requests beyond
@@ -76,36 +68,6 @@ fn settings(policy: &str) -> &'static [&'static str] {
         "prefix" => &["prefix"],
         _ => &[],
     }
-}
-
-/// Lets `[group.outlier]` eject backends as `breaker.error_percent` did.
-fn add_failure_percentage(group: &mut JsonTable) {
-    const VOLUME: &str = "outlier.failure_percentage_request_volume";
-    const BASE_TIME: &str = "outlier.base_ejection_time";
-    const MAX_TIME: &str = "outlier.max_ejection_time";
-    const HALF_OPEN: &str = "outlier.half_open_requests";
-
-    copy(group, "breaker.error_percent", "outlier.failure_percentage");
-    let volume = get(group, "breaker.error_volume").cloned();
-    set(group, VOLUME, volume.unwrap_or(20.into()));
-    if get(group, BASE_TIME).is_none() {
-        copy(group, "breaker.open_time", BASE_TIME);
-    }
-    if get(group, MAX_TIME).is_none() {
-        copy(group, "breaker.open_max", MAX_TIME);
-    }
-    let base = duration(group, BASE_TIME).unwrap_or(Outlier::default().base_ejection_time);
-    if duration(group, MAX_TIME).is_some_and(|max| max < base) {
-        set(group, MAX_TIME, units::duration_text(&base).into());
-    }
-    if get(group, HALF_OPEN).is_none() {
-        let requests = get(group, "breaker.half_open_requests").and_then(Value::as_u64);
-        set(group, HALF_OPEN, requests.unwrap_or(3).min(10).into());
-    }
-}
-
-fn duration(group: &JsonTable, path: &str) -> Option<Duration> {
-    units::duration(get(group, path)?.as_str()?).ok()
 }
 
 fn copy(group: &mut JsonTable, from: &str, to: &str) {

@@ -1,4 +1,4 @@
-//! `requests_max` of a `[[group]]`: a number, or a limit that weir finds by itself.
+//! `requests_max` of a `[[group]]`: a number, or the adaptive concurrency limit.
 
 use std::ops::RangeInclusive;
 
@@ -13,7 +13,7 @@ const RANGE: RangeInclusive<u32> = 1..=100_000_000;
 /// The limit on requests in flight in a whole group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestsMax {
-    /// The adaptive limit, which starts when clients give up.
+    /// The adaptive limit, which starts when the backends fall behind.
     Auto,
     /// No limit, as without the key. A node of 0.10 needs this to turn its adaptive limit off.
     Off,

@@ -90,7 +90,7 @@ fn keys_that_would_break_a_session_or_a_failover_are_rejected() {
         ),
         (
             failover,
-            "outlier.panic_threshold = 50",
+            "outlier.clients_min = 2",
             "does not apply to failover",
         ),
         (failover, "check.fail_open = true", "fails its check"),

@@ -19,28 +19,39 @@ fn a_second_copy_is_sent_soon_or_not_at_all() {
 }
 
 #[test]
-fn outliers_are_as_envoy_has_them_but_for_the_share_and_panic_mode() {
-    let outlier = sound(&format!("{LISTENER}{GROUP}")).groups[0]
-        .outlier
-        .clone();
-    assert_eq!(outlier.consecutive_5xx, 5);
-    assert_eq!(
-        (outlier.max_ejection_percent, outlier.always_eject_one),
-        (50, false)
-    );
-    assert_eq!(outlier.clients_min, 3);
-    assert_eq!(outlier.base_ejection_time, Duration::from_secs(30));
-    assert_eq!(outlier.max_ejection_time, Duration::from_secs(300));
-    assert_eq!(
-        (outlier.success_rate_stdev_factor, outlier.panic_threshold),
-        (1900, 0)
-    );
-    let lines = "[group.outlier]\nconsecutive_connect_failures = 0\nbase_ejection_time = \"10m\"\n";
-    let outlier = sound(&format!("{LISTENER}{GROUP}{lines}")).groups[0]
-        .outlier
-        .clone();
-    assert_eq!(outlier.consecutive_connect_failures, 0);
-    assert_eq!(outlier.max_ejection_time, outlier.base_ejection_time);
+fn outlier_detection_is_on_unless_it_is_false() {
+    let percent = |line: &str| {
+        let config = sound(&format!("{LISTENER}{GROUP}{line}"));
+        config.groups[0].outlier.max_ejection_percent
+    };
+    assert_eq!((percent(""), percent("outlier = false")), (50, 0));
+    let terms = used_terms("group", &toml::from_str("outlier = false").unwrap());
+    assert!(terms.contains("group.outlier = false") && terms.is_subset(&vocabulary()));
+}
+
+#[test]
+fn group_that_relies_on_deprecated_keys_still_ejects() {
+    let keys = "[group.outlier]\nmax_ejection_percent = 0\nalways_eject_one = true\n\
+                consecutive_5xx = 0\nfailure_percentage = 50";
+    let config = sound(&format!("{LISTENER}{GROUP}{keys}"));
+    let outlier = &config.groups[0].outlier;
+    assert!(outlier.max_ejection_percent > 0 && outlier.consecutive_5xx > 0);
+}
+
+#[test]
+fn ejection_time_that_0_10_rejects_waits_for_the_last_node() {
+    for (keys, is_new) in [
+        ("max_ejection_time = '10s'", true),
+        ("max_ejection_time = '30s'", false),
+        (
+            "max_ejection_time = '10s'\nbase_ejection_time = '5s'",
+            false,
+        ),
+    ] {
+        let terms = used_terms("group.outlier", &toml::from_str(keys).unwrap());
+        assert_eq!(terms.iter().any(|term| term.contains("below")), is_new);
+        assert!(terms.is_subset(&vocabulary()));
+    }
 }
 
 #[test]
@@ -49,11 +60,6 @@ fn errors_about_outliers_are_named() {
         "[group.outlier]\nmax_ejection_percent = 101\n",
         "weir.toml:10:24: group[app].outlier.max_ejection_percent: 101 is out of range; fix: write \
          a value from 0 to 100",
-    );
-    group_error(
-        "[group.outlier]\nbase_ejection_time = \"10s\"\nmax_ejection_time = \"9s\"\n",
-        "weir.toml:11:21: group[app].outlier.max_ejection_time: is shorter than \
-         base_ejection_time; fix: write at least base_ejection_time",
     );
 }
 

@@ -48,15 +48,7 @@ fn removed_key_is_rejected_in_a_file_and_keeps_its_meaning_in_a_store() {
         ),
         (
             "breaker = { error_percent = 40, open_time = '2s' }",
-            "breaker.open_time = '2s'\n[group.outlier]\nfailure_percentage = 40\n\
-             failure_percentage_request_volume = 20\nbase_ejection_time = '2s'\n\
-             half_open_requests = 3",
-        ),
-        (
-            "breaker = { error_percent = 40, open_max = '9s' }\noutlier.half_open_requests = 1",
-            "breaker.open_max = '9s'\n[group.outlier]\nfailure_percentage = 40\n\
-             failure_percentage_request_volume = 20\nmax_ejection_time = '30s'\n\
-             half_open_requests = 1",
+            "breaker.open_time = '2s'",
         ),
         (
             "policy = 'failover'\ncheck.kind = 'tcp'\nbreaker.error_percent = 40",

@@ -1,14 +1,14 @@
 //! Problems of groups, their backends and shard rules.
 
 use weir_balance::backends::availability::BreakerState;
-use weir_balance::backends::judgement::Avoidance;
+use weir_balance::backends::judgement::Impairment;
 use weir_balance::table::{Backend, Group};
 use weir_control::tables::metadata::TableMetadata;
 use weir_document::Family;
 use weir_health::status::{BackendRole, HealthStatus};
 use weir_planner::rebalance::LoadModel;
 use weir_state::Severity::{Critical, Notice, Warning};
-use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, Status};
+use weir_state::{self as state, AttentionKind as Kind, AttentionSubject, LimitPhase, Status};
 
 use super::{AttentionList, quoted};
 use crate::ApiContext;
@@ -37,48 +37,45 @@ pub(super) fn find(
     for group in view.table.whole_groups().filter(|group| !is_whole(group)) {
         let briefs = health.briefs([group]);
         let primaries: Vec<_> = group
-            .backends
+            .backends()
             .iter()
             .filter(|backend| {
                 briefs.get(&backend.slot).and_then(|brief| brief.role) == Some(BackendRole::Primary)
             })
             .collect();
-        several_primaries(list, &group.name, &primaries);
-        let has_traffic = group.backends.iter().any(Backend::is_in_rotation);
-        let down = group.backends.iter().filter_map(|backend| {
+        several_primaries(list, group.name(), &primaries);
+        let has_traffic = group.backends().iter().any(Backend::is_in_rotation);
+        let down = group.backends().iter().filter_map(|backend| {
             let brief = briefs.get(&backend.slot)?;
             if brief.role == Some(BackendRole::Replica) && has_traffic {
                 return None;
             }
-            if brief.status == Some(HealthStatus::Down) {
-                return Some((&*backend.id, &*brief.reason.text));
-            }
-            let is_ejected = backend.standing.word().is_ejected();
-            is_ejected.then_some((&*backend.id, "ejected"))
+            let is_down = brief.status == Some(HealthStatus::Down);
+            is_down.then_some((&*backend.id, &*brief.reason.text))
         });
         let mut down: Vec<_> = down.collect();
         // The table lacks backends whose names do not resolve.
         let mut configured = Vec::new();
-        if group.backends.is_empty() {
-            let family = Family::Backends(group.name.clone());
+        if group.backends().is_empty() {
+            let family = Family::Backends(group.shared_name().clone());
             configured.extend(snapshot.document.members(&family));
         }
         let ids = configured.iter().filter_map(|path| path.name());
         down.extend(ids.map(|id| (&**id, "its name does not resolve")));
-        let backends = group.backends.iter();
+        let backends = group.backends().iter();
         let state = GroupAvailability {
-            name: &group.name,
-            backends: group.backends.len() + configured.len(),
+            name: group.name(),
+            backends: group.backends().len() + configured.len(),
             in_rotation: backends.filter(|backend| backend.is_in_rotation()).count(),
             down,
-            panics: health.is_panicking(group.slot),
+            panics: health.is_panicking(group.slot()),
         };
         availability(list, &state);
     }
     let entries = view.backends();
-    for (slot, why) in health.avoided() {
+    for (slot, why) in health.impaired() {
         if let Ok(at) = entries.binary_search_by_key(&slot, |entry| entry.slot) {
-            avoided(list, &entries[at].group, &entries[at].id, why);
+            impaired(list, &entries[at].group, &entries[at].id, why);
         }
     }
     for group in &status.groups {
@@ -139,11 +136,12 @@ fn suspended_rebalancing(list: &mut AttentionList, sources: &ApiContext) {
 
 /// Reports whether a group has backends, and all of them get requests.
 fn is_whole(group: &Group) -> bool {
-    // With `fail_open`, a backend can be in rotation although it is down.
-    !group.config.check.fail_open
-        && !group.config.check.selects_primary
-        && !group.backends.is_empty()
-        && group.backends.iter().all(Backend::is_in_rotation)
+    // With `fail_open` or in panic mode, a backend can be in rotation although it is down.
+    !group.config().check.fail_open
+        && !group.config().check.selects_primary
+        && !group.standing().is_panicking()
+        && !group.backends().is_empty()
+        && group.backends().iter().all(Backend::is_in_rotation)
 }
 
 pub(super) fn availability(list: &mut AttentionList, group: &GroupAvailability<'_>) {
@@ -180,15 +178,15 @@ pub(super) fn availability(list: &mut AttentionList, group: &GroupAvailability<'
         .rank((1000 * down / group.backends.max(1)) as u64);
 }
 
-fn avoided(list: &mut AttentionList, group: &str, id: &str, why: Avoidance) {
-    // A suspension is worse than some errors, and errors are worse than slowness.
+fn impaired(list: &mut AttentionList, group: &str, id: &str, why: Impairment) {
+    // An ejection is worse than some errors, and errors are worse than slowness.
     let rank = match why {
-        Avoidance::Failing | Avoidance::Unresponsive => 2 << 32,
-        Avoidance::Errors(share) => (1 << 32) + (1000.0 * share) as u64,
-        Avoidance::Slow(pace) => u64::from(pace as u32),
+        Impairment::Ejected(..) => 2 << 32,
+        Impairment::Errors(share) => (1 << 32) + (1000.0 * share) as u64,
+        Impairment::Slow(pace) => u64::from(pace as u32),
     };
-    let text = format!("backend {group}/{id} is avoided: {why}");
-    list.add(Warning, Kind::BackendAvoided, text)
+    let text = format!("backend {group}/{id} is {why}");
+    list.add(Warning, Kind::BackendImpaired, text)
         .about(AttentionSubject::Backend(format!("{group}/{id}")))
         .advise(format!("weir ctl backend list {}", quoted(group)))
         .rank(rank);
@@ -220,21 +218,63 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
             .advise(list_requests())
             .rank(group.waiting.into());
     }
-    if let Some(found) = &group.auto_limit
-        && let Some(limit) = found.limit
-    {
-        let mut text = format!("group {name} has an adaptive limit of {limit} requests in flight");
-        if let Some(micros) = found.waited_micros {
-            text += &format!(", because requests had to wait for {} ms", micros / 1000);
-        }
-        if let Some(micros) = found.base_micros {
-            text += &format!("; base {} ms", (micros + 500) / 1000);
-        }
-        list.add(Notice, Kind::GroupLimited, text)
-            .about(subject())
-            .advise(list_requests())
-            .rank(group.waiting.into());
+    if let Some(found) = &group.backlog {
+        backlog(list, group, found);
     }
+}
+
+/// Reports late responses, and what the adaptive limit does about them. Only a queue that the limit
+/// has proved makes a group overloaded, because backends that wait for a database look the same.
+fn backlog(list: &mut AttentionList, group: &state::Group, backlog: &state::GroupBacklog) {
+    let name = &group.name;
+    let rise = format!(
+        "response times rose from {} ms to {} ms",
+        backlog.usual_micros / 1000,
+        (backlog.usual_micros + backlog.delay_micros) / 1000
+    );
+    let set = |value| format!("weir ctl group set {} requests_max={value}", quoted(name));
+    let turn_off = || format!("to turn the limit off: {}", set("none"));
+    let behind = format!("group {name} is falling behind: {rise}");
+    let (severity, kind, text, advice) = match backlog.phase {
+        LimitPhase::Behind => (
+            Warning,
+            Kind::GroupBehind,
+            format!("{behind}, and clients give up"),
+            match group.auto_limit {
+                Some(_) => "the adaptive limit starts when the next client gives up".to_owned(),
+                None => format!("to hold requests back in a fair queue: {}", set("auto")),
+            },
+        ),
+        LimitPhase::Testing => (
+            Warning,
+            Kind::GroupBehind,
+            format!("{behind}; weir tests on one backend whether an adaptive limit would help"),
+            turn_off(),
+        ),
+        LimitPhase::Draining => (
+            Warning,
+            Kind::GroupBehind,
+            format!(
+                "{behind}; {} requests wait while the adaptive limit lets the backends catch up",
+                group.waiting
+            ),
+            turn_off(),
+        ),
+        LimitPhase::Limiting => {
+            let size = group.auto_limit.as_ref().and_then(|found| found.limit);
+            let text = match (size, backlog.delay_micros) {
+                (Some(size), 1..) => {
+                    format!("group {name} has an adaptive limit of {size} requests, because {rise}")
+                }
+                _ => format!("group {name} has an adaptive limit from before the upgrade"),
+            };
+            (Notice, Kind::GroupLimited, text, turn_off())
+        }
+    };
+    list.add(severity, kind, text)
+        .about(AttentionSubject::Group(name.clone()))
+        .advise(advice)
+        .rank(group.waiting.into());
 }
 
 fn overload_text(group: &state::Group, overload: &state::GroupOverload) -> String {

@@ -38,7 +38,7 @@ struct HangingScanState {
 pub(crate) async fn scan_for_hanging(sources: &Arc<ApiContext>) {
     let table = sources.table();
     let mut groups = table.groups.iter();
-    let is_idle = groups.all(|group| group.load.in_flight() == 0 && group.queue.waiting() == 0);
+    let is_idle = groups.all(|group| group.load().in_flight() == 0 && group.queue().waiting() == 0);
     {
         let mut state = sources.hanging.0.lock();
         let age = state.ended.map(|ended| ended.elapsed());
@@ -74,7 +74,7 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, view: &TableM
         return;
     }
     let groups = view.table.whole_groups();
-    let groups: BTreeMap<&str, _> = groups.map(|group| (&*group.name, group)).collect();
+    let groups: BTreeMap<&str, _> = groups.map(|group| (group.name(), group)).collect();
     for ((group, backend), requests) in &state.found {
         let seconds = requests.longest_micros / 1_000_000;
         let waited = match requests.count {
@@ -92,7 +92,7 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, view: &TableM
         let latencies = groups
             .get(&**group)
             .into_iter()
-            .flat_map(|group| &group.backends)
+            .flat_map(|group| group.backends())
             .filter(|backend| backend.id == *id)
             .flat_map(|backend| backend.stats.iter().map(|worker| &worker.latency));
         // A backend for long polling often takes that long.

@@ -181,6 +181,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
             "groups have backends that are down",
             "weir ctl backend list --down",
         ),
+        Kind::GroupBehind => ("groups are falling behind", "weir ctl request list"),
         Kind::GroupOverloaded => (
             "groups are overloaded",
             "weir ctl request list --phase queue",
@@ -189,7 +190,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
             "backends or queues have hanging requests",
             "weir ctl request list",
         ),
-        Kind::BackendAvoided => ("backends are avoided", "weir ctl backend list"),
+        Kind::BackendImpaired => ("backends are ejected or slow", "weir ctl backend list"),
         Kind::SessionsMoved => ("groups have lost sessions", "weir ctl backend list"),
         Kind::FailedOver => ("groups have failed over", "weir ctl backend list"),
         Kind::BackendRejected => (

@@ -7,9 +7,10 @@ use super::AttentionList;
 const RECENT_MINUTES: u64 = 60;
 
 /// The warnings that a change is likely to cause. All critical problems count too.
-const SYMPTOMS: [AttentionKind; 8] = [
+const SYMPTOMS: [AttentionKind; 9] = [
     AttentionKind::GroupDown,
     AttentionKind::BackendsDown,
+    AttentionKind::GroupBehind,
     AttentionKind::GroupOverloaded,
     AttentionKind::RequestsHang,
     AttentionKind::SessionsMoved,

@@ -12,8 +12,8 @@ const MOVES_MIN: u64 = 10;
 pub(super) fn find(list: &mut AttentionList, table: &Table) {
     let now = unix_time();
     for group in table.whole_groups() {
-        let name = &group.name;
-        if let Some((count @ MOVES_MIN.., reason)) = group.standing.session_moves().recent(now) {
+        let name = group.name();
+        if let Some((count @ MOVES_MIN.., reason)) = group.standing().session_moves().recent(now) {
             let text = format!(
                 "group {name}: sessions have moved {count} times within two minutes, mostly \
                  because {}",
@@ -29,14 +29,14 @@ pub(super) fn find(list: &mut AttentionList, table: &Table) {
 }
 
 fn failover(list: &mut AttentionList, group: &Group) {
-    let Some(active) = group.active_backend() else {
+    let Some(active) = group.tiers().active_backend() else {
         return;
     };
-    let first = group.failover_order()[0];
+    let first = group.tiers().failover_order()[0];
     if first.slot == active.slot {
         return;
     }
-    let name = &group.name;
+    let name = group.name();
     let text = format!("group {name} uses {} instead of {}", active.id, first.id);
     let advice = if first.standing.word().state() == BackendState::Ready {
         format!("weir ctl backend list {}", quoted(name))

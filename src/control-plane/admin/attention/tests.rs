@@ -67,7 +67,7 @@ fn list_of_many_kinds_is_cut_without_losing_a_count_or_a_critical_item() {
         Kind::BackendsDown,
         Kind::GroupOverloaded,
         Kind::RequestsHang,
-        Kind::BackendAvoided,
+        Kind::BackendImpaired,
         Kind::Certificate,
         Kind::Store,
         Kind::Node,

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use weir_balance::backends::judgement::Ejection;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::BackendSlot;
 use weir_config::BackendAddress;
@@ -37,9 +38,9 @@ impl BackendFilter {
     pub(crate) fn response_bytes(&self, table: &Table) -> u64 {
         let mut bytes = HISTOGRAM_BYTES * self.latency.len();
         for group in table.whole_groups() {
-            if self.has_group(&group.name) {
-                bytes += BRIEF_BYTES * group.backends.len();
-                let backends = group.backends.iter();
+            if self.has_group(group.name()) {
+                bytes += BRIEF_BYTES * group.backends().len();
+                let backends = group.backends().iter();
                 bytes +=
                     BACKEND_BYTES * backends.filter(|backend| self.has_backend(backend)).count();
             }
@@ -73,12 +74,12 @@ pub(crate) fn backends(
     let entries = view.backends();
     let mut shown = Vec::new();
     for group in view.table.whole_groups() {
-        if !filter.has_group(&group.name) {
+        if !filter.has_group(group.name()) {
             continue;
         }
         let mut briefs = health.briefs([group]);
-        let family = Family::Backends(group.name.clone());
-        let planned = group.backends.iter();
+        let family = Family::Backends(group.shared_name().clone());
+        let planned = group.backends().iter();
         for backend in planned.filter(|backend| filter.has_backend(backend)) {
             let slot = backend.slot;
             let Ok(at) = entries.binary_search_by_key(&slot, |entry| entry.slot) else {
@@ -110,9 +111,13 @@ fn unresolved(
     group: &Group,
     filter: &BackendFilter,
 ) -> Vec<state::Backend> {
-    let mut planned: HashSet<&str> = group.backends.iter().map(|backend| &*backend.id).collect();
+    let mut planned: HashSet<&str> = group
+        .backends()
+        .iter()
+        .map(|backend| &*backend.id)
+        .collect();
     // The targets of SRV records have ids of their own.
-    for backend in group.config.backends.iter() {
+    for backend in group.config().backends.iter() {
         if let BackendAddress::Service(name) = &backend.address
             && snapshot
                 .facts
@@ -161,7 +166,7 @@ fn counted(entry: &BackendEntry, health: HealthBrief, filter: &BackendFilter) ->
         since_ms: health.since_ms,
         ejected_until_ms: health.ejected_until_ms,
         used_in_panic: health.used_in_panic,
-        avoided: health.avoided.map(|why| why.to_string()),
+        avoided: health.impairment.map(|why| why.to_string()),
         response_ms: latency(&buckets, micros),
         buckets: if filter.latency.contains(&entry.slot) {
             buckets.flat()
@@ -179,7 +184,12 @@ pub(crate) fn backend_counters(entry: &BackendEntry) -> state::Backend {
         id: entry.id.to_string(),
         address: entry.address.to_string(),
         slot: Some(entry.slot.0),
-        ejected: entry.standing.word().is_ejected(),
+        ejected: entry
+            .load
+            .reputation()
+            .ejection()
+            .and_then(Ejection::state)
+            .is_some(),
         in_flight: entry.load.in_flight(),
         ..entry.stats.totals()
     }

@@ -39,7 +39,7 @@ pub(super) fn leads_to<'r>(
     let mut names = Vec::new();
     for destination in found {
         let name = match destination {
-            Destination::Group(group) => table.group(group).name.to_string(),
+            Destination::Group(group) => table.group(group).name().to_string(),
             Destination::Local => continue,
             Destination::Shard(rule) => format!("shard {}", table.shard(rule).name),
         };

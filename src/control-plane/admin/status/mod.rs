@@ -19,6 +19,7 @@ pub(super) use trial::trial;
 use weir_balance::table::Group;
 use weir_config::{AddressRejection, PolicyKind};
 use weir_planner::compile::RejectedBackend;
+use weir_runtime::clock::unix_micros;
 use weir_runtime::clock::unix_millis;
 use weir_state as state;
 use weir_telemetry::quantiles::{Buckets, Quantiles};
@@ -202,14 +203,16 @@ fn store(following: &Following, sources: &ApiContext) -> state::Store {
 }
 
 pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group {
+    let limit = group.auto_limit().status(group, unix_micros());
     state::Group {
-        name: group.name.to_string(),
-        policy: Some(group.policy.kind().name().into()),
-        panics: health.is_panicking(group.slot),
-        breaker: group.standing.breaker().name().into(),
-        waiting: group.queue.waiting(),
-        overload: overload::group_overload(group),
-        auto_limit: overload::auto_limit(group),
+        name: group.name().to_string(),
+        policy: Some(group.policy().kind().name().into()),
+        panics: health.is_panicking(group.slot()),
+        breaker: group.standing().breaker().name().into(),
+        waiting: group.queue().waiting(),
+        overload: overload::group_overload(group, limit),
+        backlog: limit.map(overload::backlog),
+        auto_limit: overload::auto_limit(group, limit),
     }
 }
 

@@ -1,16 +1,20 @@
 //! Groups whose backends cannot keep up with their requests.
 
+use weir_balance::backends::auto_limit::LimitStatus;
 use weir_balance::backends::restart::RestartPhase;
 use weir_balance::table::Group;
-use weir_config::QueueOrder;
+use weir_config::{QueueOrder, RequestsMax};
 use weir_runtime::clock::unix_micros;
-use weir_state::{GroupAutoLimit, GroupOverload};
+use weir_state::{GroupAutoLimit, GroupBacklog, GroupOverload, LimitPhase};
 
-/// Returns the state of a group whose queue is congested, unless its backends are restarting.
-pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
+/// Returns the state of a group whose queue is congested, unless its backends are restarting, or
+/// the adaptive limit has yet to prove that they are full.
+pub(super) fn group_overload(group: &Group, limit: Option<LimitStatus>) -> Option<GroupOverload> {
     let now_micros = unix_micros();
-    let congestion = group.queue.waiting.congestion(now_micros)?;
-    if RestartPhase::for_group(group, now_micros) != RestartPhase::Normal {
+    let congestion = group.queue().waiting.congestion(now_micros)?;
+    if RestartPhase::for_group(group, now_micros) != RestartPhase::Normal
+        || limit.is_some_and(|limit| limit.phase == LimitPhase::Draining)
+    {
         return None;
     }
     let order = if congestion.is_newest_first {
@@ -20,7 +24,7 @@ pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
     };
     Some(GroupOverload {
         seconds: congestion.lasted.as_secs(),
-        limit: group.requests_limit(),
+        limit: requests_limit(group, limit),
         order: order.name().into(),
         key: congestion.longest.shown_key(),
         client: congestion.longest.client().map(|client| client.to_string()),
@@ -31,20 +35,32 @@ pub(super) fn group_overload(group: &Group) -> Option<GroupOverload> {
     })
 }
 
+/// Returns the most requests that the fixed limits and the adaptive one permit.
+fn requests_limit(group: &Group, limit: Option<LimitStatus>) -> Option<u32> {
+    let adaptive = limit.and_then(LimitStatus::enforced_size);
+    group.requests_limit().into_iter().chain(adaptive).min()
+}
+
+pub(super) fn backlog(limit: LimitStatus) -> GroupBacklog {
+    GroupBacklog {
+        phase: limit.phase,
+        usual_micros: limit.usual.as_micros() as u64,
+        delay_micros: limit.delay.as_micros() as u64,
+    }
+}
+
 /// Returns the state of the adaptive limit, if the group has one.
-pub(super) fn auto_limit(group: &Group) -> Option<GroupAutoLimit> {
-    let limit = group.auto_limit.as_ref()?;
-    // No worker does this for a group whose traffic has stopped.
-    limit.advance(unix_micros());
-    Some(match limit.active() {
-        Some(active) => GroupAutoLimit {
-            limit: Some(active.size),
-            base_micros: Some(active.base.as_micros() as u64),
-            waited_micros: active.patience.map(|time| time.as_micros() as u64),
-        },
-        None => GroupAutoLimit {
-            base_micros: group.norm.usual_micros().map(|micros| micros as u64),
-            ..GroupAutoLimit::default()
-        },
+pub(super) fn auto_limit(group: &Group, limit: Option<LimitStatus>) -> Option<GroupAutoLimit> {
+    if group.config().requests_max != Some(RequestsMax::Auto) {
+        return None;
+    }
+    let base_micros = match limit {
+        Some(limit) => Some(limit.usual.as_micros() as u64),
+        None => group.norm().usual_micros().map(|micros| micros as u64),
+    };
+    Some(GroupAutoLimit {
+        limit: limit.and_then(LimitStatus::enforced_size),
+        base_micros,
+        waited_micros: limit.map(|limit| limit.patience.as_micros() as u64),
     })
 }

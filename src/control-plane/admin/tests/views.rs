@@ -56,7 +56,7 @@ async fn compare_views(status: u16, outcome: Outcome) {
     let listener = table.listeners.iter().flatten().next().unwrap();
     let request = EndedRequest {
         route: Some(RoutePosition { site: 0, route: 0 }),
-        backend: Some(&table.groups[0].backends[0]),
+        backend: Some(&table.groups[0].backends()[0]),
         client: None.into(),
         status,
         outcome: outcome.kind(),

@@ -103,7 +103,7 @@ impl TrafficGraph {
         };
         for group in yielding(view.table.whole_groups()) {
             let object = VertexObject::Group(Arc::clone(group));
-            graph.insert(MapKind::Group, &group.name, object);
+            graph.insert(MapKind::Group, group.shared_name(), object);
         }
         let all = backends(&view, snapshot, health, &BackendFilter::default());
         for backend in yielding(all.into_iter()) {
@@ -227,7 +227,7 @@ impl TrafficGraph {
     fn add_destination(&mut self, destination: Destination, table: &Table) -> usize {
         match destination {
             Destination::Group(group) => {
-                let position = self.position(MapKind::Group, &table.group(group).name);
+                let position = self.position(MapKind::Group, table.group(group).name());
                 position.unwrap_or(LOCAL)
             }
             Destination::Local => LOCAL,

@@ -198,10 +198,10 @@ fn details(
     Some(match &vertex.object {
         VertexObject::Backend(backend, _) => backend_details(backend, load, seconds),
         VertexObject::Group(group) => RowDetails::Group {
-            policy: group.policy.kind().name().into(),
+            policy: group.policy().kind().name().into(),
             backends: vertex.targets.len(),
             backends_up: load.up,
-            waiting: group.queue.waiting(),
+            waiting: group.queue().waiting(),
             in_flight: load.in_flight,
             mean_ms: load.mean_ms(),
         },
@@ -243,7 +243,7 @@ fn targets(vertices: &[Vertex], routes: &[usize]) -> Vec<RouteTarget> {
 /// `backend` is as old as the table, so its health is taken from `load`.
 fn backend_details(backend: &state::Backend, load: &VertexLoad, seconds: f64) -> RowDetails {
     let brief = load.brief.as_deref();
-    let reason = brief.map(|brief| match &brief.avoided {
+    let reason = brief.map(|brief| match &brief.impairment {
         Some(why) if load.up > 0 => why.to_string(),
         _ => brief.reason.to_string(),
     });

@@ -195,8 +195,8 @@ impl VertexLoad {
             return self.lower(TrafficHealth::Failing, "ejected");
         }
         self.up = 1;
-        if brief.avoided.is_some() {
-            return self.lower(TrafficHealth::Degraded, "avoided");
+        if let Some(impairment) = brief.impairment {
+            return self.lower(TrafficHealth::Degraded, impairment.name());
         }
         self.judge_failures(self.attempt_volume(), "errors");
     }

@@ -253,7 +253,7 @@ fn shown(
             .collect(),
         outcome: <&str>::from(explanation.outcome).into(),
         previous: old.map(|old| state::PreviousGroup {
-            group: table.group(old.group).name.to_string(),
+            group: table.group(old.group).name().to_string(),
             shard: table.shard(old.rule).name.to_string(),
         }),
         response: response.map(|(status, location)| state::LocalResponse { status, location }),
@@ -285,7 +285,7 @@ fn shard(table: &Table, ruling: &ShardExplanation) -> state::ShardStep {
         ShardDecision::Reject(reject) => step.rejected = Some(<&str>::from(reject).into()),
         ShardDecision::Unread => step.rejected = Some(<&str>::from(Reject::Missing).into()),
         ShardDecision::To(ShardTarget::Group(to)) => {
-            step.group = Some(table.group(to).name.to_string())
+            step.group = Some(table.group(to).name().to_string())
         }
         ShardDecision::To(ShardTarget::Rule(to)) => {
             step.next = Some(table.shard(to).name.to_string())
@@ -296,7 +296,7 @@ fn shard(table: &Table, ruling: &ShardExplanation) -> state::ShardStep {
 
 fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
     let candidates = group
-        .backends
+        .backends()
         .iter()
         .zip(&choice.candidates)
         .map(|(backend, standing)| state::Candidate {
@@ -321,16 +321,16 @@ fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
         });
     let preferred = choice
         .preferred
-        .and_then(|at| group.backends.get(at.index()));
+        .and_then(|at| group.backends().get(at.index()));
     let pick = choice
         .pick
         .ok()
-        .and_then(|at| group.backends.get(at.index()));
+        .and_then(|at| group.backends().get(at.index()));
     state::Choice {
-        group: group.name.to_string(),
-        require: group.required.iter().map(ToString::to_string).collect(),
-        policy: group.policy.kind().name().into(),
-        panics: group.standing.is_panicking(),
+        group: group.name().to_string(),
+        require: group.required().iter().map(ToString::to_string).collect(),
+        policy: group.policy().kind().name().into(),
+        panics: group.standing().is_panicking(),
         hash: choice.hash.map(hex),
         sticks_to: preferred.map(|backend| backend.id.to_string()),
         candidates: candidates.collect(),
@@ -338,7 +338,7 @@ fn chosen(group: &Group, choice: &BackendChoice) -> state::Choice {
             id: backend.id.to_string(),
             address: backend.address.to_string(),
         }),
-        why: why(group.policy.settings(), choice),
+        why: why(group.policy().settings(), choice),
     }
 }
 

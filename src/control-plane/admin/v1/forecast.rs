@@ -28,7 +28,7 @@ pub(super) async fn add_to(plan: &mut Plan, sources: &ApiContext, after: &Arc<Ta
         return;
     };
     let before = &view.table;
-    let is_idle = |group: &Arc<Group>| group.load.in_flight() == 0;
+    let is_idle = |group: &Arc<Group>| group.load().in_flight() == 0;
     if plan.changes.is_empty() || before.whole_groups().all(is_idle) {
         return;
     }
@@ -70,11 +70,11 @@ fn ended_by_groups(
 ) -> Vec<EndedConnections> {
     let mut by_name: BTreeMap<_, _> = after
         .whole_groups()
-        .map(|group| (&group.name, &**group))
+        .map(|group| (group.name(), &**group))
         .collect();
     let pairs: Vec<_> = before
         .whole_groups()
-        .map(|group| (group, by_name.remove(&group.name)))
+        .map(|group| (group, by_name.remove(group.name())))
         .collect();
     // A new group continues a removed one with which it shares an address.
     let renamed: BTreeMap<&Address, &Group> = by_name
@@ -84,7 +84,7 @@ fn ended_by_groups(
     let mut found = Vec::new();
     for (old, new) in pairs {
         let has_connections = |backend: &Backend| held.contains_key(&backend.slot);
-        if old.backends.iter().any(has_connections) {
+        if old.backends().iter().any(has_connections) {
             let new = new.or_else(|| addresses(old).find_map(|at| renamed.get(at).copied()));
             found.extend(ended_by_backends(old, new, after.spread_percent, held, now));
             found.extend(new.and_then(|new| ended_by_rebalancing(old, new, held)));
@@ -103,12 +103,12 @@ fn ended_by_backends(
 ) -> Vec<EndedConnections> {
     let remaining: BTreeMap<_, _> = new
         .iter()
-        .flat_map(|group| &group.backends)
+        .flat_map(|group| group.backends())
         .map(|backend| (&backend.address, backend.withdrawal.drain.close_by))
         .collect();
     let mut removed = 0;
     let mut drained = BTreeMap::<Duration, u64>::new();
-    for backend in &old.backends {
+    for backend in old.backends() {
         let count = held.get(&backend.slot).map_or(0, |counts| counts.all);
         match remaining.get(&backend.address) {
             None => removed += count,
@@ -118,11 +118,11 @@ fn ended_by_backends(
             Some(_) => {}
         }
     }
-    let window = ClosingWindow::last_part(0, old.timeouts.removed.duration(), spread_percent);
-    let mut found = vec![ended("removed", &old.name, removed, window)];
+    let window = ClosingWindow::last_part(0, old.timeouts().removed.duration(), spread_percent);
+    let mut found = vec![ended("removed", old.name(), removed, window)];
     for (end, count) in drained {
         let window = ClosingWindow::new(0, end.saturating_sub(now));
-        found.push(ended("drain", &old.name, count, window));
+        found.push(ended("drain", old.name(), count, window));
     }
     found
 }
@@ -132,18 +132,18 @@ fn ended_by_rebalancing(
     new: &Group,
     held: &CountsByBackend,
 ) -> Option<EndedConnections> {
-    let length = new.config.rebalance?;
-    if old.config == new.config {
+    let length = new.config().rebalance?;
+    if old.config() == new.config() {
         return None;
     }
     let remaining: BTreeSet<_> = addresses(new).collect();
     let counts: BTreeMap<&Address, &HeldCounts> = old
-        .backends
+        .backends()
         .iter()
         .filter(|backend| remaining.contains(&backend.address))
         .filter_map(|backend| Some((&backend.address, held.get(&backend.slot)?)))
         .collect();
-    let count = if new.policy.kind().needs_key() {
+    let count = if new.policy().kind().needs_key() {
         counts.values().map(|counts| counts.misplaced).sum()
     } else {
         excess(new, |backend| {
@@ -151,11 +151,11 @@ fn ended_by_rebalancing(
         })
     };
     let window = ClosingWindow::new(0, length);
-    Some(ended("rebalance", &new.name, count, window))
+    Some(ended("rebalance", new.name(), count, window))
 }
 
 fn addresses(group: &Group) -> impl Iterator<Item = &Address> {
-    group.backends.iter().map(|backend| &backend.address)
+    group.backends().iter().map(|backend| &backend.address)
 }
 
 fn ended(cause: &'static str, name: &str, count: u64, window: ClosingWindow) -> EndedConnections {

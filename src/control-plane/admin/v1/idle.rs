@@ -121,7 +121,7 @@ fn members(sources: &ApiContext, path: &ObjectPath) -> Vec<(Arc<str>, Arc<str>)>
         && let Some(compiled) = sources.table().group_named(group)
     {
         let configured = Family::Backends(Arc::clone(group));
-        let targets = compiled.backends.iter().filter(|backend| {
+        let targets = compiled.backends().iter().filter(|backend| {
             backend.withdrawal.state != BackendState::Ready
                 && !document.contains(&configured.member(&backend.id))
         });

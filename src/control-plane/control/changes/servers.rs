@@ -86,12 +86,12 @@ impl Handle {
         };
         let mut picks = self.picks.lock();
         let state = picks
-            .entry(group.slot)
-            .or_insert_with(|| PickState::new(0, WorkerId(0), group.slot));
+            .entry(group.slot())
+            .or_insert_with(|| PickState::new(0, WorkerId(0), group.slot()));
         let Some(index) = pick_backend(group, state, key) else {
             return Err(NoServer::Nobody(name));
         };
-        let backend = &group.backends[index.index()];
+        let backend = &group.backends()[index.index()];
         Ok(Server {
             server_id: Arc::clone(&backend.id),
             address: backend.address.clone(),
@@ -282,7 +282,7 @@ fn group_name(snapshot: &Snapshot, group: Option<&str>) -> Result<Arc<str>, Chan
 fn pick_backend(group: &Group, state: &mut PickState, key: Option<&[u8]>) -> Option<BackendIndex> {
     let now_micros = unix_micros();
     let request = PickRequest {
-        key: key.map(|key| group.key_place(key)),
+        key: key.map(|key| group.placement().key_place(key)),
         ..PickRequest::new(&AttemptedBackends::NONE, now_micros)
     };
     pick(group, state, &request).ok()

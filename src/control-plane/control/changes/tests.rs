@@ -273,7 +273,7 @@ async fn state_of_a_backend_takes_effect_only_when_it_is_stored() {
     };
     let (mut node, disk, waiting) = stalled_change(maint).await;
     let view = node.control.handle.view.load_full().unwrap();
-    let backend = &view.table.groups[0].backends[0];
+    let backend = &view.table.groups[0].backends()[0];
     assert!(!backend.is_out());
     drop(disk);
     beside(&mut node.control, waiting).await.unwrap().unwrap();
@@ -322,7 +322,7 @@ async fn new_dns_addresses_make_an_epoch_and_failed_lookups_do_not() {
     );
     let control = node.await.control;
     let view = control.handle.view.load_full().unwrap();
-    let backends = view.table.groups[0].backends.iter();
+    let backends = view.table.groups[0].backends().iter();
     let addresses: Vec<_> = backends.map(|b| b.address.clone()).collect();
     assert_eq!(addresses, ["127.0.0.1:9".parse().unwrap(), moved]);
     assert_eq!(control.stats.resolve_failures.read(), 2);

@@ -32,11 +32,11 @@ impl AutoLimits {
             .iter()
             .flat_map(|table| table.groups.iter())
             .filter_map(|group| {
-                let active = group.auto_limit.as_ref()?.active()?;
+                let status = group.auto_limit().status(group, unix_micros())?;
                 let handed = HandedAutoLimit {
-                    limit: active.size,
-                    base: active.base,
-                    classes: active.classes,
+                    limit: status.enforced_size()?,
+                    base: status.usual,
+                    classes: status.classes,
                 };
                 Some((group_key(group), handed))
             })
@@ -46,15 +46,20 @@ impl AutoLimits {
     pub(super) fn take_over(&self, limits: &BTreeMap<u64, HandedAutoLimit>) {
         let table = self.0.lock().upgrade();
         for group in table.iter().flat_map(|table| table.groups.iter()) {
-            if let Some(handed) = limits.get(&group_key(group))
-                && let Some(limit) = &group.auto_limit
-            {
-                limit.resume(handed.limit, handed.base, handed.classes, unix_micros());
+            if let Some(handed) = limits.get(&group_key(group)) {
+                let limit = group.auto_limit();
+                limit.resume(
+                    group,
+                    handed.limit,
+                    handed.base,
+                    handed.classes,
+                    unix_micros(),
+                );
             }
         }
     }
 }
 
 fn group_key(group: &Group) -> u64 {
-    weir_cluster::hash_strings(&[&group.name])
+    weir_cluster::hash_strings(&[group.name()])
 }

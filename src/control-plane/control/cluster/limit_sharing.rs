@@ -452,7 +452,7 @@ fn node_limits<'t>(
     groups: impl Iterator<Item = &'t Arc<Group>>,
 ) -> impl Iterator<Item = (u64, NodeLimit)> {
     groups.flat_map(|group| {
-        let backends = yielding(group.backends.iter());
+        let backends = yielding(group.backends().iter());
         limits_of_group(group).chain(backends.flat_map(|backend| limits_of_backend(group, backend)))
     })
 }
@@ -462,29 +462,29 @@ fn limits_of_group(group: &Group) -> impl Iterator<Item = (u64, NodeLimit)> {
         (
             "group requests",
             Limited::Requests,
-            group.breaker.requests_max(),
+            group.breaker().requests_max(),
         ),
         (
             "group connections",
             Limited::Connections,
-            group.breaker.connections_max(),
+            group.breaker().connections_max(),
         ),
     ]
     .into_iter()
     .map(|(kind, what, configured)| {
         let limit = NodeLimit {
-            counter: Arc::clone(&group.breaker.gate),
+            counter: Arc::clone(&group.breaker().gate),
             what,
             configured,
-            group: group.slot,
+            group: group.slot(),
             backend: None,
             demand: None,
             reported: None,
-            load: group.load.clone(),
-            waits: what == Limited::Connections || group.breaker.queues_above.is_some(),
+            load: group.load().clone(),
+            waits: what == Limited::Connections || group.breaker().queues_above.is_some(),
             shortage: None,
         };
-        (weir_cluster::hash_strings(&[kind, &group.name]), limit)
+        (weir_cluster::hash_strings(&[kind, group.name()]), limit)
     })
 }
 
@@ -503,7 +503,7 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
             counter: Arc::clone(&backend.limits.gate),
             what,
             configured,
-            group: group.slot,
+            group: group.slot(),
             backend: Some(backend.slot),
             demand: None,
             reported: (what == Limited::Requests).then(|| (backend.slot, backend.standing.clone())),
@@ -512,7 +512,7 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
             shortage: None,
         };
         (
-            weir_cluster::hash_strings(&[kind, &group.name, &backend.id, &address]),
+            weir_cluster::hash_strings(&[kind, group.name(), &backend.id, &address]),
             limit,
         )
     })
@@ -520,5 +520,5 @@ fn limits_of_backend(group: &Group, backend: &Backend) -> [(u64, NodeLimit); 2] 
 
 /// Returns the key that identifies a backend on every node.
 pub(crate) fn backend_key(group: &Group, backend: &Backend) -> u64 {
-    weir_cluster::hash_strings(&[&group.name, &backend.id, &backend.address.to_string()])
+    weir_cluster::hash_strings(&[group.name(), &backend.id, &backend.address.to_string()])
 }

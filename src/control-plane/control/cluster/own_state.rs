@@ -60,7 +60,7 @@ fn load(view: &TableMetadata, workers: usize) -> NodeLoad {
     let in_flight = view
         .table
         .whole_groups()
-        .map(|group| group.load.in_flight());
+        .map(|group| group.load().in_flight());
     NodeLoad {
         connections: open.fold(0, u32::saturating_add),
         in_flight: in_flight.fold(0, u32::saturating_add),

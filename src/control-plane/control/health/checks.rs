@@ -85,10 +85,10 @@ impl CheckCall<'_> {
 
 impl HealthCheck {
     pub(super) fn new(group: &Group) -> HealthCheck {
-        let check = &group.config.check;
+        let check = &group.config().check;
         let version = match (check.proxy_protocol, check.port) {
-            (Some(true), _) => group.config.proxy_protocol.or(Some(ProxyProtocol::V1)),
-            (None, None) => group.config.proxy_protocol,
+            (Some(true), _) => group.config().proxy_protocol.or(Some(ProxyProtocol::V1)),
+            (None, None) => group.config().proxy_protocol,
             (Some(false), _) | (None, Some(_)) => None,
         };
         let proxy_header = version.map(|version| match version {
@@ -104,7 +104,7 @@ impl HealthCheck {
                 shown: step.expect.iter().map(Sensitive::shown).collect(),
             }
         });
-        let with_tls = group.backends.iter().filter_map(|backend| {
+        let with_tls = group.backends().iter().filter_map(|backend| {
             let tls = backend.checks.tls.as_ref().or(backend.tls.as_ref())?;
             Some((backend.slot, tls.clone()))
         });
@@ -112,14 +112,14 @@ impl HealthCheck {
             proxy_header: proxy_header.unwrap_or_default(),
             check: check.clone(),
             regex: check.body.as_deref().and_then(compile),
-            protocol: group.config.protocol,
+            protocol: group.config().protocol,
             dialogue: dialogue.collect(),
             uses_tls: match &check.tls {
                 Some(tls) => Some(*tls != CheckTls::Off),
-                None => group.config.checks_lack_name().then_some(false),
+                None => group.config().checks_lack_name().then_some(false),
             },
             tls: with_tls.collect(),
-            host: group.config.check_host().cloned(),
+            host: group.config().check_host().cloned(),
             names: host_names(group),
         }
     }
@@ -265,16 +265,16 @@ impl HealthCheck {
 
 /// Returns the names by which the backends of a group were found, if its check sends a Host.
 fn host_names(group: &Group) -> HashMap<BackendSlot, Arc<str>> {
-    if !matches!(group.config.check.kind, CheckKind::Http | CheckKind::Grpc) {
+    if !matches!(group.config().check.kind, CheckKind::Http | CheckKind::Grpc) {
         return HashMap::new();
     }
     let configured: HashMap<_, _> = group
-        .config
+        .config()
         .backends
         .iter()
         .map(|backend| (&backend.id, &backend.address))
         .collect();
-    let named = group.backends.iter().filter_map(|backend| {
+    let named = group.backends().iter().filter_map(|backend| {
         let name = match configured.get(&backend.id) {
             Some(BackendAddress::Host(HostAddress::Name { host, .. })) => host,
             Some(_) => return None,

@@ -15,8 +15,8 @@ pub(super) fn in_document(document: &Document, group: &Group, backend: &Backend)
         BackendState::Drain => return OperatorState::Drain.into(),
         BackendState::Maint => {}
     }
-    let path = Family::Backends(original_name(&group.name).into()).member(&backend.id);
-    let value = if is_trial_name(&group.name) {
+    let path = Family::Backends(original_name(group.name()).into()).member(&backend.id);
+    let value = if is_trial_name(group.name()) {
         document.value_on_trial(&path)
     } else {
         document.value(&path)

@@ -111,9 +111,9 @@ impl LoadProber {
         let previous = changes.clone().filter_map(|change| change.before);
         let mut known = BTreeMap::new();
         let mut connections = HashMap::new();
-        for group in previous.filter(|group| group.config.probe.is_some()) {
-            known.extend(asked.groups.remove_entry(&group.slot));
-            for backend in &group.backends {
+        for group in previous.filter(|group| group.config().probe.is_some()) {
+            known.extend(asked.groups.remove_entry(&group.slot()));
+            for backend in group.backends() {
                 connections.extend(asked.connections.remove_entry(&backend.slot));
             }
         }
@@ -121,10 +121,12 @@ impl LoadProber {
             let Some(group) = change.after else {
                 continue;
             };
-            let Some(probe) = &group.config.probe else {
+            let Some(probe) = &group.config().probe else {
                 continue;
             };
-            let known = known.remove(&group.slot).filter(|old| old.probe == *probe);
+            let known = known
+                .remove(&group.slot())
+                .filter(|old| old.probe == *probe);
             let asking = match known {
                 Some(known) => known.asking,
                 None => LoadProbeSchedule::new(probe.rate, f64::from(probe.rate_max)),
@@ -134,8 +136,8 @@ impl LoadProber {
                 probe: probe.clone(),
                 asking,
             };
-            asked.groups.insert(group.slot, probed);
-            for backend in &group.backends {
+            asked.groups.insert(group.slot(), probed);
+            for backend in group.backends() {
                 asked
                     .connections
                     .extend(connections.remove_entry(&backend.slot));
@@ -175,13 +177,13 @@ impl LoadProber {
         let mut all = Vec::new();
         for probed in groups.values_mut() {
             let group = &table.groups[probed.index];
-            let due = probed.asking.due(group.norm.responses(), now);
-            let count = group.backends.len();
+            let due = probed.asking.due(group.norm().responses(), now);
+            let count = group.backends().len();
             for _ in 0..(due as usize).min(count).min(PROBES_MAX - *running) {
                 let Some(at) = probed.asking.next(count, || chance.next_u64()) else {
                     break;
                 };
-                let backend = &group.backends[at as usize];
+                let backend = &group.backends()[at as usize];
                 let mut address = backend.address.clone();
                 if let Some(port) = probed.probe.port {
                     address.set_port(port);
@@ -252,7 +254,7 @@ impl LoadProber {
                 .map(|latency| (latency * 1000.0) as u64)
                 .map(|micros| micros + u64::try_from(took.as_micros()).unwrap_or(0)),
         };
-        group.record_probe(due.backend, load, unix_micros());
+        group.judge().record_probe(due.backend, load, unix_micros());
     }
 
     fn state(&self) -> MutexGuard<'_, ProbeState> {

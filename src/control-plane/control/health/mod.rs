@@ -190,10 +190,10 @@ impl HealthHandle {
         let added = changes
             .clone()
             .filter_map(|change| change.after)
-            .filter(|group| group.config.check.kind != CheckKind::None)
-            .map(|group| (group.slot, Arc::new(HealthCheck::new(group))))
+            .filter(|group| group.config().check.kind != CheckKind::None)
+            .map(|group| (group.slot(), Arc::new(HealthCheck::new(group))))
             .collect();
-        let removed = changes.filter_map(|change| Some(change.before?.slot));
+        let removed = changes.filter_map(|change| Some(change.before?.slot()));
         let on_trial = new_groups_on_trial(table, previous.as_deref());
 
         let now = self.now();
@@ -391,7 +391,7 @@ impl HealthHandle {
 fn new_groups_on_trial(table: &Table, previous: Option<&Table>) -> Vec<Arc<str>> {
     table
         .changed_groups(previous)
-        .filter_map(|change| Some(&change.after?.name))
+        .filter_map(|change| Some(change.after?.shared_name()))
         .filter(|name| is_trial_name(name))
         .filter(|name| previous.is_none_or(|previous| previous.group_named(name).is_none()))
         .cloned()

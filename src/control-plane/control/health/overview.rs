@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use weir_balance::backends::judgement::Avoidance;
+use weir_balance::backends::judgement::Impairment;
 use weir_balance::table::Group;
 use weir_base::id::{BackendSlot, GroupSlot};
-use weir_base::time::millis;
+use weir_base::time::{micros, millis};
 use weir_health::Moment;
 use weir_health::status::{BackendRole, HealthReason, HealthSource, HealthStatus, OperatorState};
 use weir_health::tracker::backend::TrackedBackend;
@@ -28,11 +28,12 @@ pub struct HealthBrief {
     pub role: Option<BackendRole>,
     /// Time of the last change, in milliseconds since 1970.
     pub since_ms: u64,
+    /// When the next probe of a total ejection is due.
     pub ejected_until_ms: Option<u64>,
     /// True if the backend is ejected but used, because its group is in panic mode.
     pub used_in_panic: bool,
-    /// Why the policy avoids the backend, if it does.
-    pub avoided: Option<Avoidance>,
+    /// Why the backend gets little traffic although it is up.
+    pub impairment: Option<Impairment>,
 }
 
 impl HealthHandle {
@@ -44,15 +45,16 @@ impl HealthHandle {
     ) -> HashMap<BackendSlot, HealthBrief> {
         let tracker = self.tracker();
         let table = &tracker.table;
+        let now = table.origin + self.now();
         groups
             .into_iter()
-            .flat_map(|group| &group.backends)
+            .flat_map(|group| group.backends())
             .filter_map(|backend| table.backends.get_key_value(&backend.slot))
             .map(|(slot, backend)| {
                 let (status, reason) = backend.shown_status();
                 let group = table.groups.get(&backend.entry.group);
                 let panics = group.is_some_and(|group| group.is_panicking);
-                let until = backend.passive.circuit.ejection().until();
+                let ejection = backend.passive.cause().and(backend.entry.ejection());
                 let brief = HealthBrief {
                     operator: backend.configured.state,
                     status,
@@ -60,19 +62,20 @@ impl HealthHandle {
                     reason,
                     role: group.and_then(|group| backend.role(group)),
                     since_ms: millis(table.origin + backend.record.changed_at()),
-                    ejected_until_ms: until.map(|until| millis(table.origin + until)),
-                    used_in_panic: panics && backend.health_counts().ejected > 0,
-                    avoided: table.avoided.reason(*slot),
+                    ejected_until_ms: ejection
+                        .map(|ejection| millis(now + ejection.next_probe(micros(now)))),
+                    used_in_panic: panics && ejection.is_some(),
+                    impairment: table.impaired.reason(*slot),
                 };
                 (*slot, brief)
             })
             .collect()
     }
 
-    /// Returns the backends that their policies avoid.
+    /// Returns the backends that get little traffic although they are up.
     #[must_use]
-    pub fn avoided(&self) -> Vec<(BackendSlot, Avoidance)> {
-        self.tracker().table.avoided.iter().collect()
+    pub fn impaired(&self) -> Vec<(BackendSlot, Impairment)> {
+        self.tracker().table.impaired.iter().collect()
     }
 
     /// Returns the status of every backend.
@@ -121,7 +124,7 @@ impl HealthHandle {
         pages::details(&self.tracker(), slot, self.now())
     }
 
-    /// Reports whether a group is in panic mode, because too few of its backends are healthy.
+    /// Reports whether a group is in panic mode, because none of its backends works.
     #[must_use]
     pub fn is_panicking(&self, group: GroupSlot) -> bool {
         let tracker = self.tracker();

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use weir_balance::backends::judgement::Ejection;
 use weir_base::id::BackendSlot;
 use weir_base::time::millis;
 use weir_cluster::shared_checks::{Finding, quorum};
 use weir_health::Moment;
 use weir_health::agent::AgentWeight;
-use weir_health::circuit::Circuit;
 use weir_health::heartbeat::AcceptedHeartbeat;
 use weir_health::load_report::LoadReport;
 use weir_health::status::{HealthSource, OperatorState, Opinion, Opinions, Transition};
@@ -28,7 +28,8 @@ pub(super) fn details(
     let backend = tracker.table.backends.get(&slot)?;
     let group = tracker.table.groups.get(&backend.entry.group)?;
     let origin = tracker.table.origin;
-    let circuit = &backend.passive.circuit;
+    let ejection = backend.entry.ejection();
+    let state = ejection.map_or("closed", |ejection| ejection.breaker().name());
     Some(BackendDetails {
         ramp_percent: Some(backend.slow_start_percent(group, now)),
         dynamic_percent: backend.dynamic_weight.percent(),
@@ -42,17 +43,22 @@ pub(super) fn details(
         }),
         observers: observers(tracker, backend),
         agent: backend.agent.as_ref().map(|state| agent(tracker, state)),
-        breaker: group.counts_attempts().then(|| BreakerState {
-            backend: tries(circuit, group.error_rate().map_or(0, |rate| rate.percent)),
-            group: match &group.breaker {
-                Some(breaker) => tries(&breaker.circuit, breaker.limits.group_error_percent),
-                None => tries(&Circuit::default(), 0),
+        breaker: group.breaker.as_ref().map(|breaker| BreakerState {
+            backend: BreakerTries {
+                state: state.into(),
+                ..BreakerTries::default()
+            },
+            group: BreakerTries {
+                state: group.compiled.standing().breaker().name().into(),
+                tries: breaker.recent[0],
+                failures: breaker.recent[1],
+                opens_at_percent: breaker.limits.group_error_percent,
             },
         }),
         ejection: EjectionState {
-            breaker: circuit.state().name().into(),
-            times: circuit.ejection().count(),
-            disputed: backend.passive.shared.disputed().map(Into::into),
+            breaker: state.into(),
+            times: ejection.map_or(0, Ejection::count),
+            disputed: backend.passive.disputed().map(ToString::to_string),
         },
         drain: drain(backend, origin + now),
         heartbeat: backend
@@ -184,16 +190,6 @@ fn sources(opinions: &Opinions) -> Vec<state::Opinion> {
         }
     });
     sources.collect()
-}
-
-fn tries(circuit: &Circuit, opens_at_percent: u32) -> BreakerTries {
-    let [tries, failures] = circuit.recent();
-    BreakerTries {
-        state: circuit.state().name().into(),
-        tries,
-        failures,
-        opens_at_percent,
-    }
 }
 
 /// Returns the drain that ends first.

@@ -1,11 +1,13 @@
 //! Tests the effect of events on backends, as the workers see it.
 
-use weir_balance::backends::availability::{Availability, EjectionCause};
+use weir_balance::backends::availability::{Availability, ExchangeResult};
+use weir_balance::backends::judgement::EjectionCause;
 use weir_balance::table::{Backend, BackendState, Group};
 use weir_base::address::Address;
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
 use weir_base::limits::CHECKS_MAX;
+use weir_base::time::micros;
 use weir_document::{HEALTH_KEY, split};
 use weir_health::heartbeat::HeartbeatRejection;
 use weir_health::load_report::LoadReport;
@@ -30,7 +32,6 @@ const UNIX: Duration = Duration::from_secs(1_000_000);
 mod agents;
 mod all_checks;
 mod drains;
-mod early_probes;
 mod first_checks;
 mod following;
 mod fuzz;
@@ -123,11 +124,11 @@ impl World {
     }
 
     fn standing(&self, at: usize) -> Availability {
-        self.group().backends[at].standing.get()
+        self.group().backends()[at].standing.get()
     }
 
     fn status(&self, at: usize) -> HealthStatus {
-        let slot = self.group().backends[at].slot;
+        let slot = self.group().backends()[at].slot;
         self.tracker.table.backends[&slot].record.judgement().status
     }
 
@@ -140,7 +141,7 @@ impl World {
             self.now = self.tracker.next().max(self.now).min(until);
             let begun = self.tracker.turn(self.now);
             if let Some(status) = self.traffic {
-                for at in 0..self.group().backends.len() {
+                for at in 0..self.group().backends().len() {
                     self.count(at, status, 1);
                 }
             }
@@ -180,18 +181,20 @@ impl World {
 
     fn eject(&mut self, at: usize, cause: EjectionCause) {
         let group = self.group();
-        let backend = &group.backends[at];
-        backend.standing.eject();
-        let report = HealthReport::Ejected {
-            backend: backend.slot,
-            cause,
-        };
+        let backend = &group.backends()[at];
+        group.judge().eject(backend, cause, self.micros());
+        let report = HealthReport::Ejected(backend.slot);
         self.tracker.reported(report, self.now);
+    }
+
+    /// Returns the time on the clock of the workers.
+    fn micros(&self) -> u64 {
+        micros(UNIX + self.now)
     }
 
     /// Counts `times` responses of a backend with this status.
     fn count(&self, at: usize, status: u16, times: u32) {
-        let stats = self.group().backends[at].stats.for_worker(WorkerId(0));
+        let stats = self.group().backends()[at].stats.for_worker(WorkerId(0));
         for _ in 0..times {
             stats.requests.inc(status);
             stats.bytes_received.add(100);
@@ -201,7 +204,7 @@ impl World {
     }
 
     fn is_ejected(&self, at: usize) -> bool {
-        self.group().backends[at].standing.is_ejected()
+        self.group().backends()[at].standing.is_ejected()
     }
 }
 
@@ -366,7 +369,7 @@ fn group_whose_checks_hang_does_not_delay_those_of_another() {
 fn reported_latencies_are_compared_and_dropped_after_recovery() {
     let lines = "policy = \"adaptive\"\n[group.check]\nheartbeat_timeout = \"5s\"\n";
     let mut world = World::new(&format!("{THREE}{lines}"));
-    let pace = |world: &World, at: usize| world.group().backends[at].load.reputation().pace();
+    let pace = |world: &World, at: usize| world.group().backends()[at].load.reputation().pace();
     for sequence in 1..=20 {
         for (at, latency) in [(0, Some(90.0)), (1, Some(30.0)), (2, None)] {
             let claim = Heartbeat {
@@ -393,13 +396,13 @@ fn reported_latencies_are_compared_and_dropped_after_recovery() {
 }
 
 #[test]
-fn avoided_backend_is_reported_after_two_seconds_and_until_it_recovers() {
+fn slow_backend_is_reported_after_two_seconds_and_until_it_recovers() {
     let mut world = World::new(THREE);
-    let slow = world.group().backends[1].clone();
+    let slow = world.group().backends()[1].clone();
     let observe =
         |pace, count| (0..count).for_each(|_| slow.load.reputation().observe_pace(pace, 0));
     let reason = |world: &World| {
-        let reason = world.tracker.table.avoided.reason(slow.slot);
+        let reason = world.tracker.table.impaired.reason(slow.slot);
         reason.map(|why| why.to_string())
     };
     observe(50.0, 100);
@@ -408,7 +411,7 @@ fn avoided_backend_is_reported_after_two_seconds_and_until_it_recovers() {
     world.pass(3 * SECOND, |_| true);
     assert_eq!(
         reason(&world).unwrap(),
-        "it takes 50 times as long as its group"
+        "slow: it takes 50 times as long as its group"
     );
     observe(1.0, 4);
     assert!((0.1..0.5).contains(&slow.load.reputation().trust()));
@@ -424,7 +427,7 @@ fn reported_requests_of_other_clients_take_room_and_count_as_load() {
     let mut world = World::new(&format!(
         "{THREE}[group.check]\nheartbeat_timeout = \"10s\"\n"
     ));
-    let load = world.group().backends[0].load.clone();
+    let load = world.group().backends()[0].load.clone();
     let hear = |world: &mut World, sequence, active| {
         let claim = Heartbeat {
             active,
@@ -450,7 +453,7 @@ fn reported_requests_of_other_clients_take_room_and_count_as_load() {
 #[test]
 fn requests_of_other_nodes_take_no_room_although_their_figures_are_missing() {
     let mut world = World::new(THREE);
-    let slot = world.group().backends[0].slot;
+    let slot = world.group().backends()[0].slot;
     let busy = Heartbeat {
         active: 4.0,
         ..claim(1, 4.0)
@@ -466,7 +469,7 @@ fn requests_of_other_nodes_take_no_room_although_their_figures_are_missing() {
 #[test]
 fn request_for_the_metrics_page_takes_no_room() {
     let mut world = World::new(THREE);
-    let slot = world.group().backends[0].slot;
+    let slot = world.group().backends()[0].slot;
     let report = LoadReport {
         active: Some(1.0),
         capacity: Some(1.0),
@@ -512,17 +515,19 @@ fn heartbeats_that_another_process_receives_are_not_missed() {
 }
 
 #[test]
-fn an_ejection_ends_by_time_and_each_lasts_longer() {
-    let lines = "[group.outlier]\nbase_ejection_time = \"3s\"\ninterval = \"1h\"\n";
-    let mut world = World::new(&format!("{THREE}{lines}"));
-    for seconds in [3, 6] {
-        world.eject(1, EjectionCause::ServerFailures);
+fn backend_that_is_ejected_again_soon_waits_twice_as_long() {
+    let mut world = World::new(&format!("{THREE}check = false\n"));
+    for (pause, seconds) in [(0, 1), (1, 2), (29, 4), (31, 1)] {
+        world.pass(pause * SECOND, |_| true);
+        world.eject(1, EjectionCause::ConnectFailures);
         assert_eq!(world.status(1), HealthStatus::Down);
         assert!(world.standing(1).available, "an ejection has its own bit");
-        world.pass((seconds - 1) * SECOND, |_| true);
-        assert!(world.is_ejected(1));
-        world.pass(2 * SECOND, |_| true);
-        assert!(!world.is_ejected(1));
+        let began = world.now;
+        while world.is_ejected(1) {
+            world.serve(1, ExchangeResult::Connected, 1);
+            world.pass(TICK, |_| true);
+        }
+        assert_eq!((world.now - began).as_secs(), seconds);
         assert_eq!(world.status(1), HealthStatus::Up);
     }
 }
@@ -541,40 +546,11 @@ fn checks_that_always_pass_end_only_an_ejection_for_failed_connects() {
 }
 
 #[test]
-fn half_open_probes_readmit_or_eject_for_longer() {
-    let lines = "[group.outlier]\nbase_ejection_time = \"3s\"\nhalf_open_requests = 2\n";
-    let mut world = World::new(&format!("{THREE}{lines}"));
-    let tried = |world: &mut World, passed| {
-        let backend = world.group().backends[1].slot;
-        let report = HealthReport::Probed { backend, passed };
-        world.tracker.reported(report, world.now);
-    };
-    world.eject(1, EjectionCause::ServerFailures);
-    world.pass(4 * SECOND, |_| true);
-    let standing = world.group().backends[1].standing.clone();
-    let spent = [(); 3].map(|()| standing.take_half_open_permit().spend());
-    assert_eq!(spent, [true, true, false]);
-    tried(&mut world, true);
-    assert!(standing.is_ejected());
-    tried(&mut world, true);
-    assert!(!standing.is_ejected());
-    world.eject(1, EjectionCause::ServerFailures);
-    world.pass(7 * SECOND, |_| true);
-    tried(&mut world, false);
-    assert!(standing.is_ejected() && !standing.has_half_open_permits());
-    world
-        .tracker
-        .readmit("app", "127.0.0.1:9002", HealthSource::Operator, world.now);
-    assert!(!standing.is_ejected());
-    assert_eq!(world.status(1), HealthStatus::Up);
-}
-
-#[test]
 fn a_part_of_a_group_is_kept_with_the_whole() {
     let backends = "[[group.backend]]\naddress = \"127.0.0.1:9001\"\nlabels = \"gpu\"\n\
                     [[group.backend]]\naddress = \"127.0.0.1:9002\"\nlabels = \"gpu\"\n\
                     [[group.backend]]\naddress = \"127.0.0.1:9003\"\n";
-    let lines = format!("{TCP}[group.outlier]\npanic_threshold = 50\n{backends}");
+    let lines = format!("{TCP}{backends}");
     let mut world = World::new(&lines);
     world.publish_behind(TO_A_PART, &lines);
     let table = Arc::clone(world.table.as_ref().unwrap());
@@ -582,13 +558,11 @@ fn a_part_of_a_group_is_kept_with_the_whole() {
         panic!("a whole and a part");
     };
     world.pass(3 * SECOND, |address| !is_second(address));
-    part.backends[0].standing.eject();
-    let report = HealthReport::Ejected {
-        backend: part.backends[0].slot,
-        cause: EjectionCause::ServerFailures,
-    };
+    let ejected = &part.backends()[0];
+    part.judge()
+        .eject(ejected, EjectionCause::ServerFailures, world.micros());
+    let report = HealthReport::Ejected(ejected.slot);
     world.tracker.reported(report, world.now);
-    assert!(part.standing.is_panicking() && world.group().standing.is_panicking());
     world.publish_behind(TO_A_PART, &lines);
     let statuses = [0, 1, 2].map(|at| world.status(at));
     assert_eq!(
@@ -596,8 +570,6 @@ fn a_part_of_a_group_is_kept_with_the_whole() {
         [HealthStatus::Down, HealthStatus::Down, HealthStatus::Up]
     );
     assert!(world.is_ejected(0) && !world.standing(1).available);
-    world.pass(31 * SECOND, |_| true);
-    assert!(!world.is_ejected(0), "its ejection has an end");
 }
 
 #[test]
@@ -612,28 +584,5 @@ fn the_operator_is_above_all_and_what_he_takes_out_is_no_reason_to_panic() {
         statuses,
         [HealthStatus::Up, HealthStatus::Drain, HealthStatus::Maint]
     );
-    assert!(!world.group().standing.is_panicking());
-}
-
-#[test]
-fn one_that_fails_more_often_than_the_rest_is_out() {
-    let backends: Vec<String> = (1..=10)
-        .map(|at| format!("\"127.0.0.1:90{at:02}\""))
-        .collect();
-    let list = backends.join(", ");
-    let mut world = World::new(&format!("backends = [{list}]\n"));
-    for at in 0..10 {
-        world.count(at, 200, 100);
-        world.count(at, if at == 4 { 500 } else { 200 }, 100);
-    }
-    world.pass(11 * SECOND, |_| true);
-    let out: Vec<usize> = (0..10).filter(|at| world.is_ejected(*at)).collect();
-    assert_eq!(out, [4]);
-    assert_eq!(world.status(4), HealthStatus::Down);
-    world.pass(31 * SECOND, |_| true);
-    assert_eq!(
-        world.status(4),
-        HealthStatus::Up,
-        "without requests nothing is said of it"
-    );
+    assert!(!world.group().standing().is_panicking());
 }

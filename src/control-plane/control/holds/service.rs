@@ -327,7 +327,7 @@ impl HoldService {
         let rules = table.shards.iter().flat_map(|rule| &rule.stateful);
         let groups = rules.flat_map(|rule| &rule.groups);
         let longest = groups
-            .map(|group| table.group(*group).timeouts.response.duration())
+            .map(|group| table.group(*group).timeouts().response.duration())
             .max();
         whole_seconds(longest.unwrap_or_default().saturating_sub(since.elapsed()))
     }

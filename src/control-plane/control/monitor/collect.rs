@@ -10,7 +10,7 @@ use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::id::{BackendIndex, BackendSlot, WorkerId};
 use weir_cluster::{Moment, NodeStats, ReportedStats};
-use weir_health::tracker::outlier_inputs::BackendTotals;
+use weir_health::tracker::totals::BackendTotals;
 use weir_runtime::cpu::yield_cpu::yielding;
 use weir_telemetry::stats::{BackendStats, ListenerStats, PerWorker, WorkerStats};
 
@@ -57,7 +57,7 @@ impl KnownBackend {
     fn new(group: &Group, backend: &Backend) -> KnownBackend {
         KnownBackend {
             place: BackendPlace {
-                group: Arc::clone(&group.name),
+                group: Arc::clone(group.shared_name()),
                 id: Arc::clone(&backend.id),
                 address: backend.address.clone(),
             },
@@ -67,7 +67,9 @@ impl KnownBackend {
 
     fn is(&self, group: &Group, backend: &Backend) -> bool {
         let place = &self.place;
-        place.address == backend.address && place.id == backend.id && place.group == group.name
+        place.address == backend.address
+            && place.id == backend.id
+            && place.group == *group.shared_name()
     }
 }
 
@@ -112,15 +114,18 @@ impl Sampler {
             let Some(group) = change.after else {
                 continue;
             };
-            let fed = group.adaptive().is_some() && group.config.probe.is_none();
-            for (at, backend) in (0..).map(BackendIndex).zip(yielding(group.backends.iter())) {
+            let fed = group.adaptive().is_some() && group.config().probe.is_none();
+            for (at, backend) in (0..)
+                .map(BackendIndex)
+                .zip(yielding(group.backends().iter()))
+            {
                 self.count(group, backend, (change.index, at), fed, &mut changed);
                 stays[backend.slot.index()] = true;
             }
         }
         let changes = table.changed_groups(before.as_deref());
         let previous = changes.filter_map(|change| change.before);
-        for backend in previous.flat_map(|group| &group.backends) {
+        for backend in previous.flat_map(|group| group.backends()) {
             if !stays[backend.slot.index()] {
                 self.forget(backend.slot, &mut changed);
             }
@@ -194,7 +199,7 @@ impl Sampler {
     pub(super) fn is_withdrawn(&self, counted: &CountedBackend) -> bool {
         let (group, index) = counted.place;
         let table = self.table.as_ref();
-        table.is_some_and(|table| table.groups[group].backends[index.index()].is_withdrawn())
+        table.is_some_and(|table| table.groups[group].backends()[index.index()].is_withdrawn())
     }
 
     /// Returns the requests of all processes of this node at a backend.

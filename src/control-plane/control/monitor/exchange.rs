@@ -184,7 +184,9 @@ impl StatsExchange {
             {
                 let (group, index) = counted.place;
                 if uses_remote_load(&table.groups[group], self.quick_period) {
-                    table.groups[group].record_remote_load(index, others, micros);
+                    table.groups[group]
+                        .judge()
+                        .record_remote_load(index, others, micros);
                 }
             }
         }
@@ -248,7 +250,7 @@ fn uses_remote_load(group: &Group, period: Duration) -> bool {
     let least = (OFTEN * period).as_micros() as f32;
     period <= IN_FLIGHT_FOR
         && group
-            .norm
+            .norm()
             .usual_micros()
             .is_some_and(|usual| usual >= least)
 }

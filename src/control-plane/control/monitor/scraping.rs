@@ -58,18 +58,18 @@ impl ScrapePlan {
     ) {
         let previous = changes.clone().filter_map(|change| change.before);
         let mut before = HashMap::new();
-        for backend in previous.flat_map(|group| &group.backends) {
+        for backend in previous.flat_map(|group| group.backends()) {
             if let Some(target) = self.targets.remove(&backend.slot) {
                 self.due.remove(&(target.due, backend.slot));
                 before.insert(backend.slot, target);
             }
         }
         for group in changes.filter_map(|change| change.after) {
-            let Some(scrape) = &group.config.scrape else {
+            let Some(scrape) = &group.config().scrape else {
                 continue;
             };
             let scrape = Arc::clone(scrape);
-            for backend in &group.backends {
+            for backend in group.backends() {
                 let mut address = backend.address.clone();
                 if let Some(port) = scrape.port {
                     address.set_port(port);

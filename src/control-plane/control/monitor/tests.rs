@@ -77,7 +77,7 @@ async fn idle_node_measures_its_backends_again_after_a_connection() {
 
     let listener = table.listeners.iter().flatten().next().unwrap();
     listener.stats.for_worker(WorkerId(0)).connections.inc();
-    let backend = table.groups[0].backends[0].stats.for_worker(WorkerId(0));
+    let backend = table.groups[0].backends()[0].stats.for_worker(WorkerId(0));
     backend.requests.inc(200);
     backend.latency.record_micros(500);
     assert_eq!([responses(), responses()], [1, 0]);
@@ -181,7 +181,7 @@ async fn measurements_of_a_thousand_backends_stay_within_one_budget_in_any_clust
 
         let listener = table.listeners.iter().flatten().next().unwrap();
         listener.stats.for_worker(WorkerId(0)).connections.inc();
-        for backend in &table.groups[0].backends {
+        for backend in table.groups[0].backends() {
             backend.load.set(WorkerId(0), 1);
         }
         let busy = bytes_per_second(&monitor, nodes - 1);
@@ -204,14 +204,14 @@ fn node_in_zone(zone: &str, requests: u32) -> (Monitor, Arc<Table>) {
     bytes_per_second(&monitor, 1);
     for _ in 0..requests {
         table.groups[0]
-            .standing
+            .standing()
             .count(WorkerId(0), ExchangeResult::Responded);
     }
     (monitor, table)
 }
 
 fn zone_percents(table: &Table) -> Vec<f64> {
-    let shares = table.groups[0].zone_shares();
+    let shares = table.groups[0].zones().shares();
     shares.map(|(_, share)| (100.0 * share).round()).collect()
 }
 
@@ -263,7 +263,7 @@ async fn zones_have_shares_in_each_table_in_which_their_group_has_locality() {
              {{ address = '10.0.0.2:80', labels = 'zone=b' }}]"
         ));
         monitor.adopt(&table);
-        assert_eq!(table.groups[0].zone_shares().count(), zoned);
+        assert_eq!(table.groups[0].zones().shares().count(), zoned);
         assert_eq!(monitor.state().zones.positions.len(), zoned);
     }
 }

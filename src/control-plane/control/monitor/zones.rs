@@ -41,7 +41,7 @@ impl ZoneTraffic {
     /// Follows the groups of a new table, whose policies begin without shares.
     pub(super) fn adopt(&mut self, before: Option<&Table>, table: &Table, zone: Option<ZoneId>) {
         for change in table.changed_groups_and_subsets(before) {
-            if change.after.is_some_and(|group| group.has_zones()) {
+            if change.after.is_some_and(|group| group.policy().has_zones()) {
                 self.positions.insert(change.index);
             } else {
                 self.positions.remove(&change.index);
@@ -52,7 +52,7 @@ impl ZoneTraffic {
         }
         for position in &self.positions {
             let group = &table.groups[*position];
-            let key = hash_strings(&["zones", &group.name]);
+            let key = hash_strings(&["zones", group.name()]);
             let known = self.groups.entry(key).or_insert_with(|| ZonedGroup {
                 compiled: Vec::new(),
                 own: GroupRequestCount::new(group),
@@ -60,9 +60,9 @@ impl ZoneTraffic {
             });
             known.compiled.push(Arc::clone(group));
             if let Some(zone) = zone
-                && group.zone_shares().next().is_none()
+                && group.zones().shares().next().is_none()
             {
-                group.divide_among_zones(zone, &known.requests(zone));
+                group.zones().divide(zone, &known.requests(zone));
             }
         }
         self.groups.retain(|_, group| !group.compiled.is_empty());
@@ -91,7 +91,7 @@ impl ZoneTraffic {
             }
             let requests = group.requests(zone);
             for compiled in &group.compiled {
-                compiled.divide_among_zones(zone, &requests);
+                compiled.zones().divide(zone, &requests);
             }
             self.busy
                 .keys

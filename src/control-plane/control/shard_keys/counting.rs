@@ -99,7 +99,10 @@ impl<'s> KeyCounting<'s> {
         let taken: Vec<TakenKeys> = replies.into_iter().flatten().collect();
 
         self.rules.retain(|id, _| wanted.contains_key(id));
-        let groups = table.groups.iter().map(|group| (group.slot, &group.name));
+        let groups = table
+            .groups
+            .iter()
+            .map(|group| (group.slot(), group.shared_name()));
         let names: HashMap<GroupSlot, &Arc<str>> = groups.collect();
         let mut pause = COLLECT_EVERY;
         let mut reports = Vec::new();

@@ -49,7 +49,7 @@ impl LogLabels {
         }
         let changes = table.changed_groups(Some(&before));
         for group in changes.clone().filter_map(|change| change.before) {
-            for backend in &group.backends {
+            for backend in group.backends() {
                 if let Some(Some((_, group))) = self.gauges.backends.get_mut(backend.slot.index()) {
                     *group = None;
                 }
@@ -59,9 +59,9 @@ impl LogLabels {
             let Some(group) = change.after else {
                 continue;
             };
-            for backend in &group.backends {
+            for backend in group.backends() {
                 let slot = backend.slot;
-                self.names.set_backend(slot, &group.name, &backend.id);
+                self.names.set_backend(slot, group.name(), &backend.id);
                 let load = Some((backend.load.clone(), Some(change.index)));
                 place(&mut self.gauges.backends, slot.index(), load);
             }
@@ -104,8 +104,8 @@ impl SlotGauges {
             figures.for_backend = u64::from(load.in_flight());
             let group: Option<&Arc<Group>> =
                 group.and_then(|position| self.table.groups.get(position));
-            figures.for_group = group.map_or(0, |group| u64::from(group.load.in_flight()));
-            figures.waiting = group.map_or(0, |group| u64::from(group.queue.waiting()));
+            figures.for_group = group.map_or(0, |group| u64::from(group.load().in_flight()));
+            figures.waiting = group.map_or(0, |group| u64::from(group.queue().waiting()));
         }
         figures
     }
@@ -150,7 +150,7 @@ mod tests {
                 labels.update(&table);
                 let mut fresh = LogLabels::default();
                 fresh.update(&table);
-                for backend in table.groups.iter().flat_map(|group| &group.backends) {
+                for backend in table.groups.iter().flat_map(|group| group.backends()) {
                     backend.load.up(WorkerId(0));
                     let (listener, slot) = (ListenerSlot(0), backend.slot);
                     assert!(labels.names.backend(slot).is_some());

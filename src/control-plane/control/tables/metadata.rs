@@ -87,8 +87,8 @@ impl TableMetadata {
 /// are left out, because these change without a new table.
 fn hash_group(group: &Group) -> u64 {
     let mut hasher = Xxh3::new();
-    feed(&mut hasher, group.name.as_bytes());
-    for backend in yielding(group.backends.iter()) {
+    feed(&mut hasher, group.name().as_bytes());
+    for backend in yielding(group.backends().iter()) {
         feed(&mut hasher, backend.id.as_bytes());
         feed(&mut hasher, backend.address.to_string().as_bytes());
         feed(&mut hasher, &backend.weight.to_le_bytes());

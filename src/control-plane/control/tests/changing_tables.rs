@@ -106,7 +106,7 @@ impl ChangingConfig {
 pub(crate) fn share_unchanged(table: &mut Arc<Table>, before: &Table) {
     let table = Arc::get_mut(table).expect("the table is new");
     for (group, previous) in table.groups.iter_mut().zip(&before.groups) {
-        if (group.slot, &group.config) == (previous.slot, &previous.config) {
+        if (group.slot(), group.config()) == (previous.slot(), previous.config()) {
             *group = Arc::clone(previous);
         }
     }

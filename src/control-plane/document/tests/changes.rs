@@ -336,8 +336,8 @@ fn target_text(table: &Table, target: ShardTarget) -> String {
         ShardTarget::Rule(rule) => table.shard(rule).name.to_string(),
         ShardTarget::Group(group) => {
             let group = table.group(group);
-            let backends: Vec<_> = group.backends.iter().map(|backend| &backend.id).collect();
-            format!("{} {:?} {backends:?}", group.name, group.required)
+            let backends: Vec<_> = group.backends().iter().map(|backend| &backend.id).collect();
+            format!("{} {:?} {backends:?}", group.name(), group.required())
         }
     }
 }
@@ -352,10 +352,10 @@ fn place(table: &Table, rule: &ShardRule, key: &str) -> Option<String> {
 /// Returns where a table leads requests, whatever positions its objects have.
 fn routing(table: &Table) -> BTreeSet<String> {
     let mut groups: Vec<_> = table.groups.iter().collect();
-    groups.sort_by_key(|group| &group.name);
+    groups.sort_by_key(|group| group.name());
     let groups: Vec<_> = groups
         .iter()
-        .map(|group| (&group.name, &group.required))
+        .map(|group| (group.name(), group.required()))
         .collect();
     let mut found = BTreeSet::from([format!("{groups:?}")]);
     for listener in table.listeners.iter().flatten() {
@@ -368,7 +368,7 @@ fn routing(table: &Table) -> BTreeSet<String> {
             let routes: Vec<_> = routes.collect();
             let logins = site.routes.iter().flat_map(|route| &route.authentication);
             let logins: Vec<_> = logins
-                .filter_map(|login| Some(&table.group(login.service_group()?).name))
+                .filter_map(|login| Some(table.group(login.service_group()?).name()))
                 .collect();
             let tls = listener.tls_by_site.as_ref().map(|tls| tls.sites[at]);
             let name = site.name();

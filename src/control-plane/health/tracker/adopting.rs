@@ -38,7 +38,7 @@ impl TrackedTable {
         let mut indexes = std::mem::take(&mut self.in_maintenance);
         if !self.restated.is_empty() {
             let groups = table.groups.positioned();
-            let restated = groups.filter(|(_, group)| self.restated.contains(&group.slot));
+            let restated = groups.filter(|(_, group)| self.restated.contains(&group.slot()));
             indexes.extend(restated.map(|(index, _)| index));
         }
         for index in indexes {
@@ -73,13 +73,13 @@ impl TrackedTable {
             previous.extend(
                 change
                     .before
-                    .and_then(|before| self.groups.remove_entry(&before.slot)),
+                    .and_then(|before| self.groups.remove_entry(&before.slot())),
             );
-            count += change.after.map_or(0, |group| group.backends.len());
+            count += change.after.map_or(0, |group| group.backends().len());
         }
         count -= previous
             .values()
-            .map(|group| group.compiled.backends.len())
+            .map(|group| group.compiled.backends().len())
             .sum::<usize>();
         let mut has_new_intervals = false;
         let count = count.next_multiple_of(BACKENDS_STEP);
@@ -90,7 +90,10 @@ impl TrackedTable {
         }
         // The backends of the previous groups that have not yet appeared in the new ones, by slot.
         let mut left = Vec::new();
-        for backend in previous.values().flat_map(|group| &group.compiled.backends) {
+        for backend in previous
+            .values()
+            .flat_map(|group| group.compiled.backends())
+        {
             left.resize(left.len().max(backend.slot.index() + 1), None);
             left[backend.slot.index()] = Some(backend);
         }
@@ -98,25 +101,20 @@ impl TrackedTable {
             let Some(compiled) = change.after else {
                 continue;
             };
-            let old = previous.get(&compiled.slot).map(Box::as_ref);
-            let speaks_http = self.http_uses.speaks_http(compiled.slot);
+            let old = previous.get(&compiled.slot()).map(Box::as_ref);
+            let speaks_http = self.http_uses.speaks_http(compiled.slot());
             let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_same_rules(old));
-            self.agenda.comparisons.extend(
-                group
-                    .compares
-                    .then_some((group.next_comparison, compiled.slot)),
-            );
-            self.groups.insert(compiled.slot, Box::new(group));
-            self.agenda.changing_groups.insert(compiled.slot);
-            if old.is_some_and(|old| old.compiled.name != compiled.name) {
+            self.groups.insert(compiled.slot(), Box::new(group));
+            self.agenda.changing_groups.insert(compiled.slot());
+            if old.is_some_and(|old| old.compiled.name() != compiled.name()) {
                 self.rename_group(compiled);
             }
             self.agenda
                 .unjudged
-                .extend((!has_same_rules).then_some(compiled.slot));
-            let may_skip = has_same_rules && !self.restated.contains(&compiled.slot);
-            for backend in &compiled.backends {
+                .extend((!has_same_rules).then_some(compiled.slot()));
+            let may_skip = has_same_rules && !self.restated.contains(&compiled.slot());
+            for backend in compiled.backends() {
                 let before = left.get_mut(backend.slot.index()).and_then(Option::take);
                 if !may_skip || !before.is_some_and(|before| is_unchanged(backend, before)) {
                     self.track(backend, compiled, configured(compiled, backend), old, now);
@@ -170,7 +168,9 @@ impl TrackedTable {
     ) {
         let is_known = self.backends.get(&backend.slot).is_some_and(|known| {
             let entry = &known.entry;
-            entry.group == group.slot && entry.id == backend.id && entry.address == backend.address
+            entry.group == group.slot()
+                && entry.id == backend.id
+                && entry.address == backend.address
         });
         if let Some(old) = old
             && is_known
@@ -183,14 +183,14 @@ impl TrackedTable {
             return;
         }
         let local = old
-            .map(|_| self.local_state(&group.name, &backend.id))
+            .map(|_| self.local_state(group.name(), &backend.id))
             .unwrap_or_default();
         let context = StepContext {
             now,
             unix: self.origin + now,
             ignores_silence: false,
             stats: &self.stats.health,
-            group: &self.groups[&group.slot],
+            group: &self.groups[&group.slot()],
         };
         self.insert(TrackedBackend::new(
             backend,

@@ -54,9 +54,9 @@ impl Failovers {
     /// Notes the policy of a new or changed group.
     pub(crate) fn follow(&mut self, group: &Group) {
         if group.is_failover() {
-            self.groups.entry(group.slot).or_default();
-        } else if self.groups.remove(&group.slot).is_some() {
-            group.standing.failover().set(FailoverState::Undecided);
+            self.groups.entry(group.slot()).or_default();
+        } else if self.groups.remove(&group.slot()).is_some() {
+            group.standing().failover().set(FailoverState::Undecided);
         }
     }
 
@@ -69,11 +69,15 @@ impl Failovers {
         table: &mut TrackedTable,
         now: Moment,
     ) {
-        if group.config.failback.is_none()
-            && let Some(active) = group.active_backend()
+        if group.config().failback.is_none()
+            && let Some(active) = group.tiers().active_backend()
             && !table.is_leaving(active.slot)
         {
-            let known: BTreeSet<_> = before.backends.iter().map(|backend| backend.slot).collect();
+            let known: BTreeSet<_> = before
+                .backends()
+                .iter()
+                .map(|backend| backend.slot)
+                .collect();
             let newcomers = slots_before(active, group).filter(|slot| !known.contains(slot));
             self.retired.extend(retire(newcomers, table, now));
         }
@@ -96,13 +100,13 @@ impl Failovers {
         let requires_majority = shared.is_some_and(|shared| shared.exchange.requires_majority());
         for (slot, began) in &mut self.groups {
             let group = Arc::clone(&table.groups[slot].compiled);
-            let state = group.standing.failover().get();
+            let state = group.standing().failover().get();
             if stands_back {
                 pause(&group);
                 continue;
             }
             // Half of a change must not begin a switch.
-            let mut slots = group.backends.iter().map(|backend| backend.slot);
+            let mut slots = group.backends().iter().map(|backend| backend.slot);
             if state != FailoverState::Undecided && slots.any(|slot| table.is_leaving(slot)) {
                 continue;
             }
@@ -122,12 +126,12 @@ impl Failovers {
                 && !has_majority
             {
                 if state != FailoverState::Undecided && self.warned.admit(now) {
-                    let name = &group.name;
+                    let name = group.name();
                     tracing::warn!("group {name} does not fail over: too few nodes respond");
                 }
                 continue;
             }
-            let is_alone = group.load.in_flight() <= next.load.in_flight();
+            let is_alone = group.load().in_flight() <= next.load.in_flight();
             let may_begin = match state {
                 FailoverState::Undecided => is_alone,
                 FailoverState::Switching(slot)
@@ -140,20 +144,20 @@ impl Failovers {
                 log_switch(&group, next, state);
                 *began = now;
                 group
-                    .standing
+                    .standing()
                     .failover()
                     .set(FailoverState::Switching(next.slot));
             }
             if may_begin && state != FailoverState::Active(next.slot) {
-                if group.config.failback.is_none() {
+                if group.config().failback.is_none() {
                     self.retired
                         .extend(retire(slots_before(next, &group), table, now));
                 }
                 group
-                    .standing
+                    .standing()
                     .failover()
                     .set(FailoverState::Active(next.slot));
-                group.queue.waiting.open();
+                group.queue().waiting.open();
             }
         }
         self.retired.retain(|slot| {
@@ -171,9 +175,9 @@ impl Failovers {
 
 /// Has the workers close all sessions of a group. One that is undecided gets none.
 fn pause(group: &Group) {
-    let failover = group.standing.failover();
+    let failover = group.standing().failover();
     if let FailoverState::Switching(slot) | FailoverState::Active(slot) = failover.get() {
-        let name = &group.name;
+        let name = group.name();
         tracing::warn!(
             "group {name} uses no backend while this node is isolated (ready_when_isolated = false)"
         );
@@ -183,9 +187,10 @@ fn pause(group: &Group) {
 
 /// Returns the backend that should be in use; `None` if there is no reason to change anything.
 fn choose<'g>(group: &'g Group, table: &TrackedTable, now: Moment) -> Option<&'g Backend> {
-    let order = group.failover_order().into_iter();
+    let order = group.tiers().failover_order().into_iter();
     let mut usable = order.filter(|backend| backend.is_in_rotation());
     let Some(active) = group
+        .tiers()
         .active_backend()
         .filter(|active| active.is_in_rotation())
     else {
@@ -194,7 +199,7 @@ fn choose<'g>(group: &'g Group, table: &TrackedTable, now: Moment) -> Option<&'g
             .next()
             .filter(|first| !table.backends[&first.slot].is_unchecked());
     };
-    let delay = group.config.failback.unwrap_or_default();
+    let delay = group.config().failback.unwrap_or_default();
     usable.find(|backend| {
         backend.slot == active.slot || is_settled(&table.backends[&backend.slot], delay, now)
     })
@@ -202,7 +207,7 @@ fn choose<'g>(group: &'g Group, table: &TrackedTable, now: Moment) -> Option<&'g
 
 /// Reports whether `next` follows from the configuration alone, whatever checks have found.
 fn is_configured_choice(next: &Backend, group: &Group, table: &TrackedTable) -> bool {
-    let active = group.active_backend().map(|active| active.slot);
+    let active = group.tiers().active_backend().map(|active| active.slot);
     slots_before(next, group)
         .chain(active)
         .all(|slot| slot == next.slot || !table.backends[&slot].is_in_service())
@@ -216,7 +221,7 @@ fn is_settled(backend: &TrackedBackend, delay: Duration, now: Moment) -> bool {
 }
 
 fn slots_before(backend: &Backend, group: &Group) -> impl Iterator<Item = BackendSlot> {
-    let order = group.failover_order().into_iter();
+    let order = group.tiers().failover_order().into_iter();
     order
         .map(|other| other.slot)
         .take_while(|slot| *slot != backend.slot)
@@ -241,11 +246,12 @@ fn retire(
 }
 
 fn log_switch(group: &Group, next: &Backend, before: FailoverState) {
-    let name = &group.name;
+    let name = group.name();
     if before == FailoverState::Undecided {
         tracing::debug!("group {name} uses {}", next.id);
     } else {
         let previous = group
+            .tiers()
             .active_backend()
             .map_or("a removed backend", |backend| &backend.id);
         tracing::warn!("group {name} fails over from {previous} to {}", next.id);

@@ -124,7 +124,7 @@ fn warning(failed: &FailedRequests, age: Duration, table: &TrackedTable) -> Opti
         FailurePlace::Group(group, backend) => {
             // The group may be a subset of a configured one, with the same name.
             let mut groups = table.routing.as_ref()?.groups.iter();
-            let name = &groups.find(|known| known.slot == group)?.name;
+            let name = groups.find(|known| known.slot() == group)?.name();
             match backend {
                 Some(slot) => format!("backend {name}/{}", table.backends.get(&slot)?.entry.id),
                 None => format!("group {name}"),

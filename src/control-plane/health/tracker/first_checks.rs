@@ -96,7 +96,7 @@ struct GroupSurvey<'g> {
 pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
     let Some(before) = table
         .groups
-        .get(&group.slot)
+        .get(&group.slot())
         .map(|tracked| tracked.first_checks)
     else {
         return;
@@ -109,7 +109,7 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
         ..before
     };
     let mut changes = Vec::new();
-    for backend in &group.backends {
+    for backend in group.backends() {
         if let Some(tracked) = table.backends.get(&backend.slot)
             && let Some(check) = &tracked.check
         {
@@ -126,9 +126,9 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
     }
     // A request must not find the backends held and the queue off.
     if after.holds_any {
-        group.standing.set_awaits_checks(true);
+        group.standing().set_awaits_checks(true);
     }
-    if let Some(tracked) = table.groups.get_mut(&group.slot) {
+    if let Some(tracked) = table.groups.get_mut(&group.slot()) {
         tracked.first_checks = after;
     }
     for (slot, gate) in changes {
@@ -142,13 +142,13 @@ pub(crate) fn judge(table: &mut TrackedTable, group: &Group) {
     // Requests that were held need a moment to leave the queue, and new ones wait behind them.
     // One that has just found its backend held may not even be in the queue yet.
     let is_emptying =
-        before.holds_any || survey.now < after.emptying_until && !group.queue.waiting.is_empty();
+        before.holds_any || survey.now < after.emptying_until && !group.queue().waiting.is_empty();
     group
-        .standing
+        .standing()
         .set_awaits_checks(after.holds_any || is_emptying);
     if has_changes {
         // Only now, so that every request finds its own backend open.
-        group.queue.waiting.open();
+        group.queue().waiting.open();
     }
 }
 
@@ -161,7 +161,7 @@ impl<'g> GroupSurvey<'g> {
             newest: None,
             serving: BTreeSet::new(),
         };
-        for backend in &group.backends {
+        for backend in group.backends() {
             let Some(tracked) = table.backends.get(&backend.slot) else {
                 continue;
             };
@@ -185,7 +185,7 @@ impl<'g> GroupSurvey<'g> {
     /// Returns since when the whole group is held, if it is.
     fn group_hold(&self, before: FirstChecks) -> Option<Moment> {
         let since = before.held_since.unwrap_or(self.newest?);
-        let holds = if self.group.config.check.selects_primary {
+        let holds = if self.group.config().check.selects_primary {
             self.serving.is_empty()
         } else {
             let awaits_all = self.has_affinity() || self.now < since + GROUP_HOLD_MIN;
@@ -214,7 +214,7 @@ impl<'g> GroupSurvey<'g> {
         let has_clients = before.holds_group() && self.has_affinity();
         if after.holds_group() {
             TrafficGate::Held
-        } else if self.group.config.check.selects_primary {
+        } else if self.group.config().check.selects_primary {
             TrafficGate::Closed
         } else if self.may_hold(since) || self.group.is_failover() {
             TrafficGate::Held
@@ -226,12 +226,12 @@ impl<'g> GroupSurvey<'g> {
     }
 
     fn may_hold(&self, since: Moment) -> bool {
-        let longest = (self.group.queue.limits.timeout / 2).min(HOLD_MAX);
+        let longest = (self.group.queue().limits.timeout / 2).min(HOLD_MAX);
         self.now.saturating_sub(since) + TICK < longest
     }
 
     fn has_affinity(&self) -> bool {
-        self.group.sticky.is_some() || self.group.needs_key()
+        self.group.placement().sticky.is_some() || self.group.needs_key()
     }
 
     /// Reports whether another backend serves the requests of this one, also those for a subset.

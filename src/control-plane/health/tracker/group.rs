@@ -1,13 +1,11 @@
 //! The health of one group as a whole: how often its backends are checked, its circuit breaker, and
-//! panic mode.
+//! whether any backend is available.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::circuit::ErrorRate;
-use crate::panic::HealthCounts;
+use crate::Moment;
 use crate::probe::CheckInterval;
-use crate::{Moment, outlier};
 use weir_balance::backends::restart::RestartPhase;
 use weir_balance::table::Group;
 use weir_config::{AgentConfig, Check, CheckKind, CheckTls, Sensitive};
@@ -15,7 +13,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::tracker::first_checks::FirstChecks;
 pub use crate::tracker::group_breaker::GroupBreaker;
-use crate::tracker::outlier_inputs::check_interval;
 use crate::tracker::transition_log::TransitionLog;
 
 /// Minimum time between two checks of this node that have default settings. A TCP check takes some
@@ -25,9 +22,29 @@ const DEFAULT_CHECK_EVERY: Duration = Duration::from_millis(2);
 /// Creating it takes as long as reading a section of a configuration.
 static DEFAULT_CHECK: LazyLock<Check> = LazyLock::new(Check::default);
 
+/// Numbers of the backends in a group that are in service.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HealthCounts {
+    pub(crate) total: usize,
+    pub(crate) healthy: usize,
+    /// Backends that are down only because they are ejected.
+    pub(crate) ejected: usize,
+}
+
+impl HealthCounts {
+    /// Returns the sum of both.
+    pub(crate) fn and(self, other: HealthCounts) -> HealthCounts {
+        HealthCounts {
+            total: self.total + other.total,
+            healthy: self.healthy + other.healthy,
+            ejected: self.ejected + other.ejected,
+        }
+    }
+}
+
 pub struct TrackedGroup {
     /// The group in the current table, with its settings.
-    pub(crate) compiled: Arc<Group>,
+    pub compiled: Arc<Group>,
     pub(crate) first_checks: FirstChecks,
     /// Hash of the check's definition, if there is a check.
     pub(crate) check_hash: Option<u64>,
@@ -38,14 +55,11 @@ pub struct TrackedGroup {
     /// The current intervals between checks, and those while a backend of the group is healthy.
     pub(crate) pace: CheckInterval,
     usual_pace: CheckInterval,
-    /// Whether the backends are compared to find outliers: a rule requires it, and there are enough
-    /// of them.
-    pub(crate) compares: bool,
-    pub(crate) next_comparison: Moment,
     /// The time of the next change of dynamic weights.
     pub(crate) next_weighing: Moment,
     /// The breaker of the group, if errors open it.
     pub breaker: Option<Box<GroupBreaker>>,
+    /// True if the log has said that ejections are ignored.
     pub is_panicking: bool,
     /// True while no backend gets requests.
     is_unavailable: bool,
@@ -64,9 +78,8 @@ impl TrackedGroup {
         backends: usize,
         now: Moment,
     ) -> TrackedGroup {
-        let check = &*compiled.config.check;
-        let outlier = &compiled.outlier;
-        let weight_interval = compiled.config.dynamic_weights;
+        let check = &*compiled.config().check;
+        let weight_interval = compiled.config().dynamic_weights;
         let checks_on_demand = check.kind == CheckKind::Auto && !speaks_http;
         let mut group = TrackedGroup {
             compiled: Arc::clone(compiled),
@@ -76,10 +89,6 @@ impl TrackedGroup {
             salt,
             pace: check_interval(check),
             usual_pace: check_interval(check),
-            compares: outlier::may_find(outlier, compiled.backends.len()),
-            next_comparison: old
-                .filter(|old| old.compiled.outlier.interval == outlier.interval)
-                .map_or(now + outlier.interval, |old| old.next_comparison),
             next_weighing: old
                 .filter(|old| old.weight_interval() == weight_interval)
                 .map_or(now + weight_interval.unwrap_or_default(), |old| {
@@ -87,7 +96,7 @@ impl TrackedGroup {
                 }),
             breaker: GroupBreaker::new(compiled, old.and_then(|old| old.breaker.as_deref()))
                 .map(Box::new),
-            is_panicking: compiled.standing.is_panicking(),
+            is_panicking: compiled.standing().is_panicking(),
             is_unavailable: old.is_some_and(|old| old.is_unavailable),
             transitions: old.map(|old| old.transitions.clone()).unwrap_or_default(),
             own_transitions: old
@@ -103,21 +112,21 @@ impl TrackedGroup {
     }
 
     pub(crate) fn check(&self) -> &Check {
-        &self.compiled.config.check
+        &self.compiled.config().check
     }
 
     pub(crate) fn agent(&self) -> &AgentConfig {
-        &self.compiled.config.agent
+        &self.compiled.config().agent
     }
 
     /// Returns the interval of dynamic weights, if the group has them.
     pub(crate) fn weight_interval(&self) -> Option<Duration> {
-        self.compiled.config.dynamic_weights
+        self.compiled.config().dynamic_weights
     }
 
     /// Returns how long sticky sessions stay on a draining backend, if that is limited.
     pub(crate) fn drain_timeout(&self) -> Option<Duration> {
-        self.compiled.config.sticky.as_ref()?.drain_timeout
+        self.compiled.config().sticky.as_ref()?.drain_timeout
     }
 
     /// Makes default checks rarer at a node with thousands of backends. Returns whether their
@@ -167,48 +176,32 @@ impl TrackedGroup {
         xxh3_64_with_seed(sent.as_bytes(), 1 << 16 | u64::from(port))
     }
 
-    /// Returns the error rate that ejects a backend, if there is one.
-    #[must_use]
-    pub fn error_rate(&self) -> Option<ErrorRate> {
-        let outlier = &self.compiled.outlier;
-        (outlier.failure_percentage > 0).then_some(ErrorRate {
-            percent: outlier.failure_percentage,
-            volume: outlier.failure_percentage_request_volume,
-        })
-    }
-
-    /// Reports whether the attempts of the last ten seconds are counted for each backend.
-    #[must_use]
-    pub fn counts_attempts(&self) -> bool {
-        self.breaker.is_some() || self.error_rate().is_some()
-    }
-
     /// Reports whether the backends are treated as they were with the settings `before`.
     pub(crate) fn has_same_rules(&self, before: &TrackedGroup) -> bool {
         self.check() == before.check()
             && self.agent() == before.agent()
             && self.has_single_writer() == before.has_single_writer()
-            && self.compiled.outlier == before.compiled.outlier
             && self.compiled.adaptive() == before.compiled.adaptive()
-            && self.compares == before.compares
             && self.weight_interval() == before.weight_interval()
             && self.drain_timeout() == before.drain_timeout()
-            && self.breaker.is_some() == before.breaker.is_some()
     }
 
-    /// Starts or ends panic mode, and logs when the last backend becomes unavailable or one is
+    /// Logs when panic mode begins or ends, and when the last backend becomes unavailable or one is
     /// available again.
-    pub fn judge_panic(&mut self, counts: HealthCounts, now: Moment) {
-        let is_panicking = counts.is_panic(self.compiled.outlier.panic_threshold);
-        if std::mem::replace(&mut self.is_panicking, is_panicking) != is_panicking {
-            self.compiled.standing.set_panicking(is_panicking);
-            if self.own_transitions.admits(now) {
-                tracing::warn!("{}", self.panic_message(counts));
+    pub(crate) fn log_availability(&mut self, counts: HealthCounts, now: Moment) {
+        let name = self.compiled.name();
+        let is_panicking = self.compiled.standing().is_panicking();
+        if std::mem::replace(&mut self.is_panicking, is_panicking) != is_panicking
+            && self.own_transitions.admits(now)
+        {
+            if is_panicking {
+                tracing::warn!("group {name}: no backend works, using ejected ones (panic mode)");
+            } else {
+                tracing::info!("group {name}: panic mode ends");
             }
         }
-        let name = &self.compiled.name;
-        let is_unavailable = counts.healthy == 0 && !is_panicking;
-        let queue = &self.compiled.queue.limits;
+        let is_unavailable = counts.healthy == 0 && counts.ejected == 0;
+        let queue = &self.compiled.queue().limits;
         // At time 0 no wait has ended yet, so this checks whether all backends refuse connections.
         let pauses = || {
             queue.length_max > 0
@@ -242,14 +235,14 @@ impl TrackedGroup {
 
     /// Reports whether each tick must look at the group as a whole.
     pub(crate) fn changes_with_time(&self) -> bool {
-        self.counts_attempts()
+        self.breaker.is_some()
             || self.weight_interval().is_some()
             || self.has_left_out()
             || self.awaits_first_checks()
     }
 
     pub(crate) fn awaits_first_checks(&self) -> bool {
-        self.first_checks.are_pending() || self.compiled.standing.awaits_checks()
+        self.first_checks.are_pending() || self.compiled.standing().awaits_checks()
     }
 
     pub(crate) fn has_left_out(&self) -> bool {
@@ -258,7 +251,7 @@ impl TrackedGroup {
 
     /// Logs how many changes got no line of their own.
     pub(crate) fn log_left_out(&self, now: Moment) {
-        let name = &self.compiled.name;
+        let name = self.compiled.name();
         self.transitions
             .log_left_out(name, "the status of its backends", now);
         self.own_transitions
@@ -278,27 +271,18 @@ impl TrackedGroup {
         let before = std::mem::replace(&mut self.pace, pace);
         pace.interval < before.interval
     }
+}
 
-    /// Returns the log message for the beginning or end of panic mode.
-    pub fn panic_message(&self, counts: HealthCounts) -> String {
-        let HealthCounts {
-            total,
-            healthy,
-            ejected,
-        } = counts;
-        let name = &self.compiled.name;
-        let threshold = self.compiled.outlier.panic_threshold;
-        if !self.is_panicking {
-            return format!("group {name}: panic mode ends, {healthy} of {total} backends healthy");
-        }
-        let used = match healthy + ejected {
-            used if used == total => "all".to_owned(),
-            used => format!("{used}"),
-        };
-        format!(
-            "group {name}: only {healthy} of {total} backends healthy, sending to {used} \
-             (panic_threshold = {threshold})"
-        )
+/// Returns the intervals and thresholds of health checks.
+fn check_interval(check: &Check) -> CheckInterval {
+    CheckInterval {
+        interval: check.interval,
+        fast: check.interval_fast,
+        stable: check.interval_stable,
+        down_max: check.interval_down_max,
+        jitter_percent: check.jitter_percent,
+        rise: check.rise,
+        fall: check.fall,
     }
 }
 

@@ -8,31 +8,35 @@
 
 use std::time::Duration;
 
-use crate::Moment;
-use crate::circuit::{Circuit, CircuitEvent, CircuitState, ErrorRate};
-use crate::ejection::{EjectionTimes, Growth};
 use weir_balance::backends::availability::{BreakerState, ConsecutiveLimits, Results, Return};
-use weir_balance::backends::judgement::outlier::Outlier;
 use weir_balance::table::Group;
 use weir_base::time::millis;
+use weir_base::time::sliding_counter::SlidingCounter;
 use weir_config::BreakerConfig;
-use weir_telemetry::stats::HealthStats;
+use weir_config::Outlier;
 
-use crate::tracker::outlier_inputs::has_responsive_backend;
+use crate::Moment;
+use crate::tracker::table::TrackedTable;
 
 /// Interval at which a half-open breaker lets the next requests through.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
+/// Each time a breaker has been closed for this long, one of its past openings is forgotten.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Clone)]
 pub struct GroupBreaker {
-    /// The thresholds that open the circuit.
+    /// The thresholds that open it.
     pub limits: BreakerConfig,
-    /// The durations for which it stays open.
-    times: EjectionTimes,
-    /// Its failures are the attempts without a response.
-    pub circuit: Circuit,
-    /// The results of the group at the last call, and when the circuit became half-open.
+    /// When it lets requests through next; while it is closed, when that began.
+    due: Moment,
+    /// Number of openings that are not forgotten yet. Each doubles the time of the next.
+    openings: u32,
+    window: SlidingCounter,
+    /// The attempts of the last ten seconds, and those of them without a response.
+    pub recent: [u64; 2],
+    /// The results of the group at the last tick.
     counted: Results,
-    tried: Results,
 }
 
 impl GroupBreaker {
@@ -40,81 +44,103 @@ impl GroupBreaker {
     /// it.
     pub(crate) fn new(group: &Group, old: Option<&GroupBreaker>) -> Option<GroupBreaker> {
         let limits = group
-            .breaker
+            .breaker()
             .limits
-            .as_ref()
+            .clone()
             .filter(|breaker| breaker.group_error_percent > 0);
         if limits.is_none() || old.is_none() {
-            group.standing.set_breaker(BreakerState::Closed, 0);
+            group.standing().set_breaker(BreakerState::Closed, 0);
         }
-        limits.map(|limits| GroupBreaker {
-            limits: limits.clone(),
-            times: EjectionTimes {
-                base: limits.open_time,
-                max: limits.open_max,
-                interval: group.outlier.interval,
-                growth: Growth::Doubling,
+        let limits = limits?;
+        Some(match old {
+            Some(old) => GroupBreaker {
+                limits,
+                ..old.clone()
             },
-            circuit: old.map(|old| old.circuit.clone()).unwrap_or_default(),
-            counted: old.map_or_else(|| group.standing.results(), |old| old.counted),
-            tried: old.map(|old| old.tried).unwrap_or_default(),
+            None => GroupBreaker {
+                limits,
+                due: Moment::ZERO,
+                openings: 0,
+                window: SlidingCounter::default(),
+                recent: [0; 2],
+                counted: group.standing().results(),
+            },
         })
     }
 
-    /// Updates the circuit with the results of the group since the last call.
-    pub(crate) fn judge(&mut self, group: &Group, now: Moment) -> CircuitEvent {
-        let results = group.standing.results();
+    /// Adds the results of the group since the last call. Returns the next state, if the breaker
+    /// changes it or lets further requests through.
+    fn judge(&mut self, group: &Group, now: Moment) -> Option<BreakerState> {
+        let results = group.standing().results();
         let new = results.since(std::mem::replace(&mut self.counted, results));
-        let attempts = new.well.saturating_add(new.failed);
-        self.circuit
-            .count(attempts.into(), new.no_response.into(), now);
-        let is_failing = self.circuit.should_open(ErrorRate {
-            percent: self.limits.group_error_percent,
-            volume: self.limits.error_volume,
-        });
-        match self.circuit.state() {
-            CircuitState::Closed if is_failing && !responds(group) => {
-                self.circuit.open(&self.times, now)
+        self.window
+            .add(now.as_secs(), 0, new.well.saturating_add(new.failed));
+        self.window.add(now.as_secs(), 1, new.no_response);
+        self.recent = self.window.sums(now.as_secs());
+        match group.standing().breaker() {
+            BreakerState::Closed if self.is_failing() && !responds(group) => {
+                self.open(now);
+                Some(BreakerState::Open)
             }
-            CircuitState::Closed => CircuitEvent::Nothing,
-            CircuitState::HalfOpen { .. } if has_response(results.since(self.tried)) => {
-                self.circuit.close(now);
-                CircuitEvent::Close
+            BreakerState::HalfOpen if new.well > 0 || new.failed > new.no_response => {
+                self.due = now;
+                self.window.clear();
+                Some(BreakerState::Closed)
             }
-            CircuitState::HalfOpen { .. } | CircuitState::Open => {
-                let probes = self.limits.probes();
-                let event = self.circuit.tick(probes, TRY_EVERY, false, now);
-                if self.circuit.state() == CircuitState::Open {
-                    self.tried = results;
-                }
-                event
+            BreakerState::HalfOpen | BreakerState::Open if now >= self.due => {
+                self.due = now + TRY_EVERY;
+                Some(BreakerState::HalfOpen)
             }
+            BreakerState::Closed | BreakerState::HalfOpen | BreakerState::Open => None,
         }
+    }
+
+    fn is_failing(&self) -> bool {
+        let [attempts, failures] = self.recent;
+        attempts >= u64::from(self.limits.error_volume)
+            && failures * 100 >= attempts * u64::from(self.limits.group_error_percent)
+    }
+
+    fn open(&mut self, now: Moment) {
+        let forgotten = now.saturating_sub(self.due).div_duration_f32(FORGET_AFTER) as u32;
+        let past = self.openings.saturating_sub(forgotten);
+        let time = self
+            .limits
+            .open_time
+            .saturating_mul(2_u32.saturating_pow(past));
+        self.due = now + time.min(self.limits.open_max);
+        self.openings = past.saturating_add(1);
     }
 }
 
-/// Publishes a change of a group's circuit to the workers, and logs it. `origin` is the start of
-/// the tracker's clock, since 1970.
-pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stats: &HealthStats) {
-    let (state, trials, returns) = match event {
-        CircuitEvent::Nothing => return,
-        CircuitEvent::Close => (BreakerState::Closed, 0, 0),
-        CircuitEvent::Try(count) => (BreakerState::HalfOpen, count, 0),
-        CircuitEvent::Open(until) => (BreakerState::Open, 0, millis(origin + until)),
-    };
-    let name = &*group.name;
-    let before = group.standing.breaker();
-    group.standing.set_returns(Return::Breaker, returns);
-    group.standing.set_breaker(state, trials);
-    if before == state {
-        return;
-    }
-    stats.breakers.inc(state.name());
-    match state {
-        BreakerState::Closed => tracing::info!("group {name}: circuit breaker closed"),
-        BreakerState::HalfOpen => tracing::info!(trials, "group {name}: circuit breaker half-open"),
-        BreakerState::Open => {
-            tracing::warn!("group {name}: circuit breaker open, responding with 503")
+/// Opens and closes the breakers of all groups, publishes that to the workers, and logs it.
+pub(crate) fn judge_all(table: &mut TrackedTable, now: Moment) {
+    for (group, (state, due, probes)) in table.select_groups(|group| {
+        let breaker = group.breaker.as_mut()?;
+        let state = breaker.judge(&group.compiled, now)?;
+        Some((state, breaker.due, breaker.limits.probes()))
+    }) {
+        let (permits, returns) = match state {
+            BreakerState::Closed => (0, 0),
+            BreakerState::HalfOpen => (probes, 0),
+            BreakerState::Open => (0, millis(table.origin + due)),
+        };
+        let before = group.standing().breaker();
+        group.standing().set_returns(Return::Breaker, returns);
+        group.standing().set_breaker(state, permits);
+        if before == state {
+            continue;
+        }
+        table.stats.health.breakers.inc(state.name());
+        let name = group.name();
+        match state {
+            BreakerState::Closed => tracing::info!("group {name}: circuit breaker closed"),
+            BreakerState::HalfOpen => {
+                tracing::info!(trials = permits, "group {name}: circuit breaker half-open");
+            }
+            BreakerState::Open => {
+                tracing::warn!("group {name}: circuit breaker open, responding with 503");
+            }
         }
     }
 }
@@ -122,13 +148,9 @@ pub(crate) fn publish(event: CircuitEvent, group: &Group, origin: Duration, stat
 /// Returns whether a backend of the group responds, as far as several clients can tell.
 fn responds(group: &Group) -> bool {
     let limits = ConsecutiveLimits {
-        few_clients: ConsecutiveLimits::from(&*group.outlier).few_clients,
+        few_clients: ConsecutiveLimits::from(group.outlier()).few_clients,
         ..ConsecutiveLimits::from(&Outlier::default())
     };
-    has_responsive_backend(group, &limits)
-}
-
-/// Returns whether there was a response among these results.
-fn has_response(results: Results) -> bool {
-    results.well > 0 || results.failed > results.no_response
+    let mut backends = group.backends().iter();
+    backends.any(|backend| backend.is_in_rotation() && !backend.standing.is_unresponsive(&limits))
 }

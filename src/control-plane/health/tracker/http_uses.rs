@@ -78,15 +78,15 @@ impl HttpUses {
         let used_in_part: BTreeSet<&str> = (0..counts.len())
             .rev()
             .map_while(|at| Some((at, table.groups.get(at)?)))
-            .take_while(|(_, group)| !group.required.is_empty())
+            .take_while(|(_, group)| !group.required().is_empty())
             .filter(|(at, _)| counts[*at] > 0)
-            .map(|(_, group)| &*group.name)
+            .map(|(_, group)| group.name())
             .collect();
         (0..counts.len())
             .filter(|at| counts[*at] == 0)
             .filter_map(|at| table.groups.get(at))
-            .filter(|group| group.required.is_empty() && !used_in_part.contains(&*group.name))
-            .map(|group| group.slot)
+            .filter(|group| group.required().is_empty() && !used_in_part.contains(group.name()))
+            .map(|group| group.slot())
             .collect()
     }
 

@@ -9,10 +9,8 @@
 //! This file leads each event to its backend. [`backend`] decides whether that is up or down.
 
 mod adopting;
-pub mod avoidance;
 pub mod backend;
 pub mod check_queue;
-mod ejections;
 mod failover;
 mod failures;
 mod first_checks;
@@ -20,11 +18,11 @@ pub mod group;
 mod group_breaker;
 pub mod heartbeats;
 mod http_uses;
-pub mod outlier_inputs;
+pub mod impairments;
 mod readiness;
 pub mod shared_checks;
-mod strain;
 pub mod table;
+pub mod totals;
 mod transition_log;
 mod weights;
 
@@ -43,22 +41,20 @@ use weir_balance::table::{Backend, Group, Table};
 use weir_base::address::Address;
 use weir_base::drain::DrainTerms;
 use weir_base::fault::Fault;
-use weir_base::id::{BackendSlot, GroupSlot};
+use weir_base::id::BackendSlot;
 use weir_telemetry::stats::ControlStats;
 
-use crate::tracker::backend::DeclaredState;
 use crate::tracker::backend::agent::AgentReply;
 use crate::tracker::backend::load_reports::ReportSource;
 use crate::tracker::backend::snapshot::BackendSnapshot;
+use crate::tracker::backend::{DeclaredState, TrackedBackend};
 use crate::tracker::check_queue::{CheckPlace, CheckRequest, CheckTarget, DueCheck};
 pub use crate::tracker::failover::Failovers;
 use crate::tracker::failures::FailureLogs;
 use crate::tracker::heartbeats::{ExpectedHeartbeats, HeartbeatRelay};
-use crate::tracker::outlier_inputs::EjectionReason;
 use crate::tracker::readiness::NodeReadiness;
 pub use crate::tracker::readiness::readiness_key;
 use crate::tracker::shared_checks::{CheckExchange, CheckSubscriptions};
-use crate::tracker::strain::GroupStrain;
 use crate::tracker::table::TrackedTable;
 
 /// Interval at which the tracker handles changes that depend only on time: missing heartbeats, the
@@ -80,8 +76,6 @@ pub struct HealthTracker {
     readiness: NodeReadiness,
     failures: FailureLogs,
     failovers: Failovers,
-    /// The traffic of the groups that have an ejected backend.
-    strains: BTreeMap<GroupSlot, GroupStrain>,
 }
 
 impl HealthTracker {
@@ -99,7 +93,6 @@ impl HealthTracker {
             readiness: NodeReadiness::default(),
             failures: FailureLogs::default(),
             failovers: Failovers::default(),
-            strains: BTreeMap::new(),
         }
     }
 
@@ -146,7 +139,7 @@ impl HealthTracker {
             self.failovers.follow(group);
             let mut previous = changes.iter().filter_map(|change| change.before);
             if group.is_failover()
-                && let Some(before) = previous.find(|before| before.slot == group.slot)
+                && let Some(before) = previous.find(|before| before.slot() == group.slot())
             {
                 self.failovers
                     .retire_newcomers(before, group, &mut self.table, now);
@@ -210,21 +203,18 @@ impl HealthTracker {
         }
         table.reception.follow(expected, now);
         weights::observe_reported_latencies(table, now);
-        ejections::follow_other_nodes(table, now);
-        ejections::recall_needed(table, &mut self.strains, now);
-        ejections::open_failing_circuits(table, now);
+        group_breaker::judge_all(table, now);
         weights::adjust(table, now);
-        ejections::eject_outliers(table, now);
-        avoidance::look(table, now);
+        impairments::look(table, now);
         for (group, ()) in table.select_groups(|group| group.awaits_first_checks().then_some(())) {
-            table.agenda.unjudged.insert(group.slot);
+            table.agenda.unjudged.insert(group.slot());
         }
         self.failovers.advance(table, self.shared.as_ref(), now);
         table.judge_groups();
         if let Some(exchange) = exchange {
             for slot in &table.agenda.changing {
                 if let Some(backend) = table.backends.get_mut(slot) {
-                    backend.passive.publish_ejection(&*exchange);
+                    backend.passive.publish(&*exchange);
                 }
             }
             self.readiness.judge(table, &*exchange, now);
@@ -363,9 +353,9 @@ impl HealthTracker {
     /// the report may be a subset of the backend's group.
     pub fn reported(&mut self, report: HealthReport, now: Moment) {
         match report {
-            HealthReport::Ejected { backend, cause } => {
+            HealthReport::Ejected(backend) => {
                 self.table
-                    .eject(backend, cause.name(), EjectionReason::by(cause), now);
+                    .update(backend, now, TrackedBackend::follow_ejection);
             }
             HealthReport::Failed(failed) => {
                 if let FailurePlace::Group(_, Some(backend)) = failed.place
@@ -374,11 +364,6 @@ impl HealthTracker {
                     self.table.failing.insert(backend);
                 }
                 return self.failures.add(failed, &self.table, now);
-            }
-            HealthReport::Probed { backend, passed } => {
-                self.table.update(backend, now, |tracked, context| {
-                    tracked.probed(passed, context)
-                });
             }
         }
         self.table.judge_groups();
@@ -408,9 +393,7 @@ impl HealthTracker {
             _ => "passed",
         };
         self.table.update_named(group, id, now, |backend, context| {
-            if !backend.passive.circuit.is_closed() {
-                backend.readmit(source, why, context);
-            }
+            backend.readmit(source, why, context);
         });
     }
 
@@ -608,6 +591,6 @@ fn backend_slots<'g>(
     groups: impl Iterator<Item = &'g Arc<Group>>,
 ) -> impl Iterator<Item = BackendSlot> {
     groups
-        .flat_map(|group| &group.backends)
+        .flat_map(|group| group.backends())
         .map(|backend| backend.slot)
 }

@@ -195,7 +195,7 @@ fn patience(group: &TrackedGroup) -> Duration {
 fn describe(slots: &[GroupSlot], table: &TrackedTable) -> String {
     let groups = slots.iter().filter_map(|slot| table.groups.get(slot));
     let names: Vec<&str> = groups
-        .map(|group| &*group.compiled.name)
+        .map(|group| group.compiled.name())
         .take(NAMES_MAX)
         .collect();
     let more = match slots.len() - names.len() {

@@ -1,5 +1,5 @@
 //! Health checks and agent polls that nodes share: which of them this node runs, and their combined
-//! result. Ejections are shared in the same way (`backend/shared_ejection.rs`).
+//! result. Ejections are shared in the same way (`backend/passive_check.rs`).
 //!
 //! Each checked backend and each agent is assigned to some of the nodes. Their combined verdict
 //! replaces the result of this node's own checks, and the newest reply of an agent replaces the
@@ -110,7 +110,7 @@ impl CheckSubscriptions {
             .flat_map(|backend| {
                 let check = backend.check.as_ref().and_then(|check| check.assignment);
                 let agent = backend.agent.as_ref().and_then(|agent| agent.assignment);
-                [check, agent, backend.passive.shared.assignment]
+                [check, agent, backend.passive.assignment]
             })
             .filter_map(|assignment| self.targets.remove_entry(&assignment?.key))
             .collect()
@@ -208,16 +208,9 @@ impl CheckSubscriptions {
                     backend.update_status(HealthSource::Check, "checks passed", context);
                 }
             }
-            Subject::Ejection => {
-                if backend
-                    .passive
-                    .shared
-                    .apply_shared(&shared.verdict, &backend.entry, now)
-                {
-                    let why = "readmitted by the other node";
-                    backend.readmit(HealthSource::Ejection, why, context);
-                }
-            }
+            Subject::Ejection => backend
+                .passive
+                .apply_shared(&shared.verdict, &backend.entry),
         });
     }
 }
@@ -252,7 +245,7 @@ fn assign(backend: &mut TrackedBackend, context: StepContext<'_>) -> Vec<(u64, S
                 Subject::Agent,
             )
         }),
-        Some((&mut backend.passive.shared.assignment, 0, Subject::Ejection)),
+        Some((&mut backend.passive.assignment, 0, Subject::Ejection)),
     ];
     let mut keys = Vec::new();
     for (assignment, definition, subject) in parts.into_iter().flatten() {

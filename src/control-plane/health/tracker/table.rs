@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::Moment;
-use crate::panic::HealthCounts;
 use weir_balance::backends::availability::{LeavingMark, Return};
 use weir_balance::table::{Group, Table};
 use weir_base::address::Address;
@@ -17,14 +16,13 @@ use weir_base::time::millis;
 use weir_telemetry::stats::ControlStats;
 
 use crate::status::OperatorState;
-use crate::tracker::avoidance::AvoidedBackends;
 use crate::tracker::backend::{DeclaredState, StepContext, TrackedBackend};
 use crate::tracker::check_queue::{CheckQueue, NextChecks};
 use crate::tracker::first_checks;
-use crate::tracker::group::TrackedGroup;
+use crate::tracker::group::{HealthCounts, TrackedGroup};
 use crate::tracker::heartbeats::HeartbeatReception;
 use crate::tracker::http_uses::HttpUses;
-use crate::tracker::outlier_inputs::EjectionReason;
+use crate::tracker::impairments::ImpairedBackends;
 
 /// The backends and groups that a tick must look at, which few of thousands are.
 #[derive(Default)]
@@ -36,8 +34,6 @@ pub(crate) struct TickAgenda {
     searched: (u32, Moment),
     /// At least the groups for which the same is true.
     pub(crate) changing_groups: BTreeSet<GroupSlot>,
-    /// The groups whose backends are compared, by the time at which that may be due.
-    pub(crate) comparisons: BTreeSet<(Moment, GroupSlot)>,
     /// Groups in which a backend has changed since they were last judged.
     pub(crate) unjudged: BTreeSet<GroupSlot>,
     /// Time of the last tick.
@@ -53,7 +49,7 @@ pub struct TrackedTable {
     /// Boxed, because rising keys leave half of each node empty.
     pub backends: BTreeMap<BackendSlot, Box<TrackedBackend>>,
     pub groups: BTreeMap<GroupSlot, Box<TrackedGroup>>,
-    pub avoided: AvoidedBackends,
+    pub impaired: ImpairedBackends,
     /// The id, the group and the slot of each backend. All addresses of one name have the same id.
     names: BTreeSet<(Arc<str>, Arc<str>, BackendSlot)>,
     /// Indexes of the groups that have backends in maintenance.
@@ -227,9 +223,9 @@ impl TrackedTable {
             .filter(|group| group.check_hash.is_some());
         for group in checked.map(|group| &group.compiled) {
             has_checks = true;
-            let results = group.standing.results();
+            let results = group.standing().results();
             sum = sum.wrapping_add(results.well).wrapping_add(results.failed);
-            is_busy |= group.load.in_flight() > 0 || !group.queue.waiting.is_empty();
+            is_busy |= group.load().in_flight() > 0 || !group.queue().waiting.is_empty();
         }
         if !has_checks {
             return slots;
@@ -271,25 +267,6 @@ impl TrackedTable {
         selected.collect()
     }
 
-    /// Returns a group whose backends must be compared now, and schedules its next comparison.
-    pub(crate) fn take_comparison(&mut self, now: Moment) -> Option<Arc<Group>> {
-        while self.agenda.comparisons.first()?.0 <= now {
-            let (due, slot) = self.agenda.comparisons.pop_first()?;
-            // A new table may have removed the group, or changed its interval.
-            if let Some(group) = self.groups.get_mut(&slot)
-                && group.compares
-                && group.next_comparison == due
-            {
-                group.next_comparison = now + group.compiled.outlier.interval;
-                self.agenda
-                    .comparisons
-                    .insert((group.next_comparison, slot));
-                return Some(Arc::clone(&group.compiled));
-            }
-        }
-        None
-    }
-
     /// Logs how many changes got no line of their own, and forgets the groups that need no more
     /// ticks.
     pub(crate) fn log_left_out(&mut self, now: Moment) {
@@ -301,34 +278,21 @@ impl TrackedTable {
         });
     }
 
-    /// Ejects a backend. `cause` is shown as the reason, and is the label in metrics.
-    pub(crate) fn eject(
-        &mut self,
-        slot: BackendSlot,
-        cause: &'static str,
-        kind: EjectionReason,
-        now: Moment,
-    ) {
-        self.update(slot, now, |backend, context| {
-            backend.eject(cause, cause.into(), kind, context)
-        });
-    }
-
-    /// Starts or ends panic mode in every group that has changed, and publishes when the first of
+    /// Logs the availability of every group that has changed, and publishes when the first of
     /// its unavailable backends returns. That takes time in a large group, so for checks it is left
     /// to the next tick.
     pub(crate) fn judge_groups(&mut self) {
         self.judge_groups_without(|_| false);
     }
 
-    /// Begins panic mode or `fail_open` where the pending withdrawals call for it, so that no
+    /// Begins `fail_open` where the pending withdrawals call for it, so that no
     /// request finds its group empty in between.
     pub(crate) fn prepare_withdrawals(&mut self) {
         let slots: BTreeSet<BackendSlot> = self.withdrawals.keys().copied().collect();
         let backends = slots.iter().filter_map(|slot| self.backends.get(slot));
         let groups = backends
             .map(|backend| backend.entry.group)
-            .filter(|group| self.groups[group].compiled.may_use_failing_backends());
+            .filter(|group| self.groups[group].compiled.config().check.fail_open);
         self.agenda.unjudged.extend(groups);
         self.judge_groups_without(|slot| slots.contains(&slot));
     }
@@ -348,7 +312,7 @@ impl TrackedTable {
             let mut counts = HealthCounts::default();
             let mut first = None;
             for backend in compiled
-                .backends
+                .backends()
                 .iter()
                 .filter(|backend| !is_out(backend.slot))
                 .filter_map(|backend| self.backends.get(&backend.slot))
@@ -357,19 +321,19 @@ impl TrackedTable {
                 first = backend.returns_at().into_iter().chain(first).min();
             }
             let returns = first.map_or(0, |at| millis(self.origin + at));
-            compiled.standing.set_returns(Return::Backend, returns);
-            group.judge_panic(counts, self.agenda.ticked);
+            compiled.standing().set_returns(Return::Backend, returns);
+            group.log_availability(counts, self.agenda.ticked);
             self.agenda
                 .changing_groups
                 .extend(group.has_left_out().then_some(slot));
             let outage_begins = group.outage_begins(counts);
-            if compiled.config.check.fail_open {
+            if compiled.config().check.fail_open {
                 self.judge_fail_open(&compiled, counts);
             }
             if !outage_begins {
                 continue;
             }
-            for backend in &compiled.backends {
+            for backend in compiled.backends() {
                 self.update(backend.slot, self.agenda.ticked, |backend, context| {
                     if let Some(check) = &mut backend.check {
                         check.probe.change_pace(&context.group.pace, context.now);
@@ -383,7 +347,7 @@ impl TrackedTable {
     /// if none is healthy.
     fn judge_fail_open(&mut self, group: &Group, counts: HealthCounts) {
         let mut changed = Vec::new();
-        for backend in &group.backends {
+        for backend in group.backends() {
             if let Some(tracked) = self.backends.get(&backend.slot) {
                 let fails_open = counts.healthy == 0 || !tracked.check_opinion().is_down();
                 if fails_open != tracked.fails_open {
@@ -401,9 +365,9 @@ impl TrackedTable {
 
     /// Moves the backends that stay in a renamed group to its new name.
     pub(crate) fn rename_group(&mut self, group: &Group) {
-        for backend in &group.backends {
+        for backend in group.backends() {
             if let Some(mut tracked) = self.remove(backend.slot) {
-                tracked.rename_group(&group.name);
+                tracked.rename_group(group.shared_name());
                 self.insert(tracked);
             }
         }
@@ -438,7 +402,7 @@ impl TrackedTable {
         self.queue
             .reschedule(entry.group, backend.next_checks(), NextChecks::default());
         self.agenda.changing.remove(&slot);
-        self.avoided.forget(slot);
+        self.impaired.forget(slot);
         self.agenda.unjudged.insert(entry.group);
         self.names
             .remove(&(Arc::clone(&entry.id), Arc::clone(&entry.group_name), slot));

@@ -14,8 +14,8 @@ use weir_base::id::GroupSlot;
 use weir_base::time::micros;
 
 use crate::tracker::backend::TableBackend;
-use crate::tracker::outlier_inputs::BackendTotals;
 use crate::tracker::table::TrackedTable;
+use crate::tracker::totals::BackendTotals;
 
 /// The dynamic part of a backend's weight.
 pub struct WeightAdjuster {
@@ -52,15 +52,16 @@ pub(crate) fn adjust(table: &mut TrackedTable, now: Moment) {
     }) {
         let mut slots = Vec::new();
         let mut portions = Vec::new();
-        for compiled in &group.backends {
+        for compiled in group.backends() {
             let Some(backend) = table.backends.get_mut(&compiled.slot) else {
                 continue;
             };
             let weight = &mut backend.dynamic_weight;
             let entry = &backend.entry;
-            let before = weight.counted;
-            let own = weight.counted.advance(&entry.stats).latency_micros;
-            let (responses, _) = weight.counted.responses_since(before);
+            let totals = BackendTotals::from_stats(&entry.stats);
+            let before = std::mem::replace(&mut weight.counted, totals);
+            let (responses, sum) = totals.responses_since(before);
+            let own = (responses > 0).then(|| sum / responses as f64);
             let took = backend
                 .reports
                 .remote

@@ -52,7 +52,7 @@ impl Probe {
         let changes = explanation.changes.iter();
         let mut lines = changes.flat_map(|changes| changes.request.iter().chain(&changes.response));
         let outcome = match explanation.outcome {
-            RouteOutcome::Group(group) => match self.0.group(group).name.split('.').nth(2) {
+            RouteOutcome::Group(group) => match self.0.group(group).name().split('.').nth(2) {
                 Some(service) => {
                     let new = lines.find_map(|line| line.strip_prefix("+ GET "));
                     let new = new.map(|line| line.trim_end_matches(" HTTP/1.1"));

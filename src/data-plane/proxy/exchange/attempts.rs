@@ -1,8 +1,8 @@
 //! The attempts of an exchange at its backends.
 //!
 //! **Hedging: the first response counts.** A request without a response for a long time is also
-//! sent to a second backend, if it is safe to send twice, is no half-open probe and does not stick
-//! to its backend. One attempt is *selected*. Before an event of the other attempt is handled, that
+//! sent to a second backend, if it is safe to send twice and does not stick to its backend.
+//! One attempt is *selected*. Before an event of the other attempt is handled, that
 //! attempt is selected instead. So the attempt whose response begins is always the selected one,
 //! and nothing of the other can reach the client. An attempt that fails while there is another is
 //! only dropped; a 5xx counts as a failure then.
@@ -192,12 +192,13 @@ impl ExchangeAttempts {
         }
     }
 
-    /// Records that the connection of the selected attempt is established. This does not end a
-    /// half-open probe: only a response does.
+    /// Records that the connection of the selected attempt is established.
     pub(crate) fn connected(&mut self, now_micros: u64) {
         self.placement.connected(now_micros);
         if let Some((group, attempt)) = self.placement.attempt_in_group() {
-            group.succeeded(attempt.backend(), ExchangeResult::Connected);
+            group
+                .judge()
+                .succeeded(attempt.backend(), ExchangeResult::Connected);
         }
     }
 
@@ -208,8 +209,9 @@ impl ExchangeAttempts {
         upstreams: &mut Upstreams,
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
+        now: LoopTime,
     ) {
-        upstreams.record(&mut self.placement, result, client);
+        upstreams.record(&self.placement, result, client, now);
     }
 
     /// Records that the selected attempt ends with an outcome other than a good response.
@@ -408,12 +410,12 @@ fn assign_connection<D: Driver>(
             (upstream, true)
         }
         AttemptConnection::Shared(shared) => {
-            let backend = &group.backends[backend.index()];
+            let backend = &group.backends()[backend.index()];
             let upstream = upstreams.open_shared(conns, group, backend, *shared);
             (upstream, true)
         }
         AttemptConnection::Stream(parent) => {
-            let slot = group.backends[backend.index()].slot;
+            let slot = group.backends()[backend.index()].slot;
             let upstream = upstreams.open_stream(conns, slot, parent);
             (upstream, conns.is_established(upstream))
         }
@@ -449,7 +451,7 @@ fn hold<D: Driver>(
         && let Some(timeout) = placement.attempt_timeout()
     {
         // Most of a short timeout is left to the backend.
-        let longest = timeout.min(group.timeouts.connect).duration() / 4;
+        let longest = timeout.min(group.timeouts().connect).duration() / 4;
         conns.hold(upstream, ticks(time.min(longest)));
     }
 }

@@ -113,7 +113,7 @@ impl Event {
         worker: WorkerId,
         now_micros: u64,
     ) {
-        let stats = group.backends[attempt.backend().index()]
+        let stats = group.backends()[attempt.backend().index()]
             .stats
             .for_worker(worker);
         match self {
@@ -244,7 +244,7 @@ impl Exchange {
                 let group = self.placement().group();
                 if self.is_replayable()
                     && !responding
-                    && group.is_some_and(|group| group.standing.breaker() == BreakerState::Closed)
+                    && group.is_some_and(|group| group.standing().breaker() == BreakerState::Closed)
                 {
                     Action::Hedge
                 } else {
@@ -279,7 +279,7 @@ impl Exchange {
             }
             return Action::DropAttempt(Some(no_response));
         }
-        let retry = self.placement().group().map(|group| &group.retry);
+        let retry = self.placement().group().map(|group| group.retry());
         if let Some(retry) = retry
             && self.placement().limits_attempts()
         {
@@ -353,7 +353,7 @@ impl Exchange {
         let backend = self.attempts.placement.attempt()?.backend();
         let may_reconnect = failed.reused && self.attempts.reconnects < RECONNECTS_MAX;
         let is_safe =
-            is_unprocessed || may_repeat && self.placement().group()?.retry.retries_after_reset();
+            is_unprocessed || may_repeat && self.placement().group()?.retry().retries_after_reset();
         if may_reconnect && (is_safe || may_repeat && self.info.method.is_idempotent()) {
             return Some(NextAttempt::Reconnect(backend));
         }
@@ -384,15 +384,15 @@ impl Exchange {
             return false;
         };
         let has_substitute = self.attempts.is_hedged() || self.is_repeatable_probe();
-        group.retry.retries_status(status)
+        group.retry().retries_status(status)
             || has_substitute && Outcome::from_status(status).is_unserved()
             || matches!(status, 502 | 503)
                 && attempt.reason() == SelectionReason::Policy
                 && self.may_repeat_unasked()
-                && group.has_more_trusted_than(attempt.backend())
+                && group.verdicts().has_more_trusted_than(attempt.backend())
     }
 
-    /// Reports whether the request tests a suspended backend, and its client need not pay for that.
+    /// Reports whether the request tests an ejected backend, and its client need not pay for that.
     #[inline]
     fn is_repeatable_probe(&self) -> bool {
         unlikely(self.placement().attempts().purpose() == AttemptPurpose::Probe)
@@ -408,7 +408,7 @@ impl Exchange {
                 .profile()
                 .is_some_and(|profile| profile.is_repeatable)
             && placement.group().is_some_and(|group| {
-                group.retry.retries_after_reset() && placement.retries_max(group) > 0
+                group.retry().retries_after_reset() && placement.retries_max(group) > 0
             })
     }
 
@@ -519,7 +519,9 @@ impl Exchange {
         let is_mostly_unplaced = 2 * unplaced >= now.micros.saturating_sub(received);
         self.awaits_response()
             && is_mostly_unplaced
-            && group.is_overdue(None, profile, unplaced, now.unix_micros())
+            && group
+                .judge()
+                .is_overdue(None, profile, unplaced, now.unix_micros())
             || self.is_backend_overdue(now)
     }
 
@@ -536,11 +538,14 @@ impl Exchange {
         let sent = attempt.sent_micros.max(self.summary.times.uploaded);
         let waited = now.micros.saturating_sub(sent);
         // Many streams get no response before their end, however long that takes.
-        let may_be_quiet =
-            !self.has_request() && self.is_duplex() && !group.expects_prompt_response(profile);
+        let may_be_quiet = !self.has_request()
+            && self.is_duplex()
+            && !group.verdicts().expects_prompt_response(profile);
         self.awaits_response()
             && !may_be_quiet
-            && group.is_overdue(Some(attempt.backend()), profile, waited, now.unix_micros())
+            && group
+                .judge()
+                .is_overdue(Some(attempt.backend()), profile, waited, now.unix_micros())
     }
 
     fn awaits_response(&self) -> bool {
@@ -598,7 +603,7 @@ impl Exchange {
         let is_wanted = reused
             || self.placement().group().is_some_and(|group| {
                 let retries = self.placement().retries_max(group);
-                group.hedge.is_some() || retries > 0 && group.retry.keeps_requests()
+                group.attempts().hedge.is_some() || retries > 0 && group.retry().keeps_requests()
             });
         let is_whole = self.has_request() && self.is_awaiting();
         let may_repeat = is_wanted && self.placement().may_repeat(self.info.method);
@@ -620,17 +625,18 @@ impl Exchange {
     pub(crate) fn hedge_delay(&self) -> Option<Duration> {
         let group = self.placement().group()?;
         if self.is_repeatable_probe() {
-            let late = group.late_after(self.placement().attempts().profile()?);
-            return Some(group.hedge.map_or(late, |delay| delay.min(late)));
+            let late = group
+                .verdicts()
+                .late_after(self.placement().attempts().profile()?);
+            return Some(group.attempts().hedge.map_or(late, |delay| delay.min(late)));
         }
-        let delay = unlikely(group.hedge)?;
+        let delay = unlikely(group.attempts().hedge)?;
         let attempt = self.attempts.placement.attempt()?;
         let is_plain = !self.info.wants_upgrade && !self.info.wants_continue;
-        let is_probe = attempt.guard.is_probe();
         let affinity = self.attempts.placement.affinity();
-        let sticks =
-            affinity.preferred == Some(attempt.backend()) || group.has_substitutes(&affinity);
-        let may_be_hedged = self.info.method.is_idempotent() && is_plain && !is_probe && !sticks;
+        let sticks = affinity.preferred == Some(attempt.backend())
+            || group.sessions().has_substitutes(&affinity);
+        let may_be_hedged = self.info.method.is_idempotent() && is_plain && !sticks;
         may_be_hedged.then_some(delay)
     }
 
@@ -697,7 +703,7 @@ pub(crate) fn describe_failure(
 
 /// Returns what an operator can do about responses of a group that are rejected for this reason.
 fn fix_of_response(reason: RejectionReason, group: Option<&Group>) -> &'static str {
-    let accepts_legacy = group.is_some_and(|group| group.legacy_responses);
+    let accepts_legacy = group.is_some_and(|group| group.transport().legacy_responses);
     if matches!(
         reason,
         RejectionReason::HeadTooLarge | RejectionReason::TrailersTooLarge

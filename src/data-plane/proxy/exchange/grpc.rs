@@ -57,20 +57,15 @@ impl GrpcCall {
 }
 
 /// Returns the HTTP status that shows whether the backend has failed, or `None` if only the end
-/// of the response will. A half-open probe (`is_probe`) passes with the head, because a call
-/// can last for hours.
+/// of the response will.
 #[cold]
-pub(crate) fn status_in_head(
-    head: &ResponseHead<'_, '_>,
-    framing: Framing,
-    is_probe: bool,
-) -> Option<u16> {
+pub(crate) fn status_in_head(head: &ResponseHead<'_, '_>, framing: Framing) -> Option<u16> {
     if head.status() != 200 {
         return Some(head.status());
     }
     match head.field("grpc-status") {
         Some(status) => Some(http_status(status)),
-        None if framing == Framing::Chunked && !is_probe => None,
+        None if framing == Framing::Chunked => None,
         None => Some(200),
     }
 }

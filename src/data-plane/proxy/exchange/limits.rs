@@ -52,7 +52,7 @@ pub(crate) fn empty_body() -> Body {
 pub(crate) fn response_head_limits(exchange: &Exchange) -> HeadLimits {
     let group = exchange.placement().group();
     HeadLimits {
-        head_bytes: group.map_or(0, |group| group.head_bytes_max),
+        head_bytes: group.map_or(0, |group| group.transport().head_bytes_max),
         fields: FIELDS_MAX,
         target_bytes: 0,
     }

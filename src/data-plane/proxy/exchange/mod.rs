@@ -364,7 +364,7 @@ impl Exchange {
             && self
                 .placement()
                 .group()
-                .is_some_and(|group| group.http2.is_some())
+                .is_some_and(|group| group.transport().http2.is_some())
     }
 
     /// Whether this is a stream of events or an old gRPC call, and its end is not in sight.
@@ -417,7 +417,7 @@ impl Exchange {
         };
         let waited =
             self.summary.times.queue.micros + now_micros.saturating_sub(waiting.since_micros);
-        let timeout = group.queue.limits.restart_timeout;
+        let timeout = group.queue().limits.restart_timeout;
         timeout.saturating_sub(Duration::from_micros(waited))
     }
 

@@ -40,7 +40,7 @@ pub(super) fn request_buffer_limit(exchange: &Exchange, received: usize) -> Opti
         .matched_route()
         .and_then(|route| route.bodies.request_buffering);
     let configured = for_route
-        .or(group.config.request_buffering)
+        .or(group.config().request_buffering)
         .and_then(|limit| Some(limit.0?.0));
     let may_be_redirected = exchange
         .placement()

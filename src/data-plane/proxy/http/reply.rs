@@ -215,9 +215,9 @@ pub(super) fn respond<D: Driver>(
 ) -> Step {
     if reply.fault == Fault::NoBackend
         && let Some(group) = exchange.placement().group()
-        && group.backends.is_empty()
+        && group.backends().is_empty()
     {
-        reply.status = group.config.empty_status.unwrap_or(reply.status);
+        reply.status = group.config().empty_status.unwrap_or(reply.status);
     }
     if let Some(cause) = reply.rejection {
         exchange.set_rejection(cause);
@@ -469,7 +469,7 @@ fn retry_after_seconds(exchange: &Exchange, fault: Fault, unix_millis: u64, chan
     let (Some(awaited), Some(group)) = (awaited, exchange.placement().group()) else {
         return 1;
     };
-    retry_after(group.standing.returns(awaited), unix_millis, chance >> 32)
+    retry_after(group.standing().returns(awaited), unix_millis, chance >> 32)
 }
 
 /// Returns the response to a request that is not sent to a backend because of this decision, or

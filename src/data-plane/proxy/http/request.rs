@@ -293,7 +293,7 @@ fn default_host(exchange: &Exchange) -> String {
     let backend = exchange
         .placement()
         .backend()
-        .or_else(|| exchange.placement().group()?.backends.first());
+        .or_else(|| exchange.placement().group()?.backends().first());
     backend.map_or_else(String::new, |backend| backend.address.host())
 }
 
@@ -331,7 +331,7 @@ pub(super) fn with_proxy_header<D: Driver>(
         exchange
             .placement()
             .group()
-            .filter(|group| group.proxy_protocol.is_some()),
+            .filter(|group| group.transport().proxy_protocol.is_some()),
     ) {
         None => head,
         Some(group) => prepend_header(cx, group, exchange, &head),

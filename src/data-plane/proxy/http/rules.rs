@@ -74,7 +74,9 @@ pub(super) fn keeps_facts(request: &IncomingRequest<'_, '_, '_>, exchange: &Exch
     let group = exchange.placement().group();
     let has_rules = listener.features.has_rules
         && exchange.site().is_none_or(|site| site.has_rules)
-        || group.is_some_and(|group| group.rules.is_some() || group.session_marks().is_some());
+        || group.is_some_and(|group| {
+            group.transport().rules.is_some() || group.session_marks().is_some()
+        });
     has_rules || source.is_trusted && trusted_id(source, head).is_some()
 }
 
@@ -242,7 +244,7 @@ fn rule_levels(exchange: &Exchange) -> [Option<&MessageRules>; 3] {
         exchange
             .placement()
             .group()
-            .and_then(|group| group.rules.as_deref()),
+            .and_then(|group| group.transport().rules.as_deref()),
     ]
 }
 
@@ -262,7 +264,7 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
         request_id: resolve_request_id(exchange, &mut [0; 16]),
         group: placement
             .group()
-            .map_or("", |group| original_name(&group.name)),
+            .map_or("", |group| original_name(group.name())),
         shard: facts.and_then(|facts| facts.shard.as_deref()).unwrap_or(""),
         backend: placement.backend().map_or("", |backend| &backend.id),
         status: exchange.summary().status,

@@ -413,7 +413,9 @@ fn reached(exchange: &Exchange) -> Reached {
 
 fn stickiness(exchange: &Exchange) -> Stickiness {
     let placement = exchange.placement();
-    let sticky = placement.group().and_then(|group| group.sticky.as_ref());
+    let sticky = placement
+        .group()
+        .and_then(|group| group.placement().sticky.as_ref());
     let backend = placement.attempt().map(|attempt| attempt.backend());
     let named = placement.affinity().preferred;
     Stickiness {

@@ -66,7 +66,7 @@ impl RecentRejections {
         let message = RejectedMessage {
             at_ms: now.unix_micros() / 1000,
             listener: listener.unwrap_or_default(),
-            group: placement.and_then(|placement| Some(placement.group()?.name.to_string())),
+            group: placement.and_then(|placement| Some(placement.group()?.name().to_string())),
             backend: placement.and_then(|placement| Some(placement.backend()?.id.to_string())),
             client: client_text(exchange.log().label.client),
             request: (!method.is_empty()).then_some(request),

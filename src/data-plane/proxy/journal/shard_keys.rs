@@ -30,7 +30,7 @@ pub(crate) fn count_one(counts: &mut ShardKeyCounts, key: &RoutedKey, placement:
             requests: 1,
             ..RequestSums::default()
         };
-        counts.count(key, group.slot, sums);
+        counts.count(key, group.slot(), sums);
     }
 }
 
@@ -61,5 +61,5 @@ pub(super) fn count_exchange(counts: &mut ShardKeyCounts, exchange: &Exchange, n
         bytes: 0,
         micros,
     };
-    counts.count(key, group.slot, sums);
+    counts.count(key, group.slot(), sums);
 }

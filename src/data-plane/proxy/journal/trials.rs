@@ -54,7 +54,7 @@ impl TrialRequests {
         let micros = times.until_response(now_micros).saturating_sub(times.head);
         let request = JudgedRequest { result, micros };
         let group = exchange.placement().group();
-        let for_group = group.and_then(|group| trial.groups.get(original_name(&group.name)));
+        let for_group = group.and_then(|group| trial.groups.get(original_name(group.name())));
         for tally in [for_site].into_iter().chain(for_group) {
             tally.count(cell, request, || self.describe(exchange, request));
         }
@@ -88,7 +88,7 @@ impl TrialRequests {
         }
         let placement = exchange.placement();
         if let (Some(group), Some(backend)) = (placement.group(), placement.backend()) {
-            let _ = write!(text, " from {}/{}", group.name, backend.id);
+            let _ = write!(text, " from {}/{}", group.name(), backend.id);
         }
         let _ = write!(text, " after {} ms", request.micros / 1000);
         text

@@ -15,7 +15,7 @@ pub(super) fn timeout<D: Driver>(relay: &Relay, conns: &Connections<D>) -> Optio
     if !has_backend_ended || relay.lost.is_some() || relay.is_ending() {
         return None;
     }
-    Some(relay.placement.group()?.timeouts.half_closed.ticks())
+    Some(relay.placement.group()?.timeouts().half_closed.ticks())
 }
 
 /// Returns how many ticks remain of that `timeout`, counted from when bytes were last delivered.

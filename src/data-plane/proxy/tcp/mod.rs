@@ -845,7 +845,7 @@ impl Relay {
         socket: OwnedFd,
     ) -> Option<Key> {
         let group = self.placement.group()?;
-        let backend = &group.backends[attempt.backend.index()];
+        let backend = &group.backends()[attempt.backend.index()];
         backend.stats.for_worker(cx.worker).connections_open.up();
         group.enter(attempt.backend, cx.worker);
         // Receiving starts before sending, because the kernel reports a refused connection only to
@@ -854,7 +854,7 @@ impl Relay {
         let tls = backend.tls.as_deref();
         let upstream = cx.conns.connect(socket, tls, None, |_| Role::Relay(side));
         cx.conns
-            .set_deadline(upstream, group.timeouts.connect.ticks());
+            .set_deadline(upstream, group.timeouts().connect.ticks());
         let guard = AttemptGuard::for_connection(attempt);
         let sent = SentAttempt::new(guard, upstream, false, cx.conns.clock.now.micros);
         self.placement.begin_attempt(sent, cx.worker);
@@ -863,7 +863,11 @@ impl Relay {
 
     /// Records whether the backend has accepted the connection.
     fn record<D: Driver>(&mut self, cx: &mut WorkerContext<D>, result: ExchangeResult) {
-        cx.upstreams
-            .record(&mut self.placement, result, || ClientMark::from(None));
+        cx.upstreams.record(
+            &self.placement,
+            result,
+            || ClientMark::from(None),
+            cx.conns.clock.now,
+        );
     }
 }

@@ -777,7 +777,8 @@ impl Relay {
             return RelayTarget::Unread;
         };
         if let (Ok(group), Some(owner)) = (found.group, found.previous)
-            && table.group(group).proxy_protocol == table.group(owner.group).proxy_protocol
+            && table.group(group).transport().proxy_protocol
+                == table.group(owner.group).transport().proxy_protocol
         {
             table.shard(owner.rule).count_moved(cx.worker);
             self.placement.set_previous_owner(PreviousOwner {

@@ -85,7 +85,7 @@ fn requests_in_flight_count_for_the_limit_of_a_renamed_group() {
     world.run_for(millis(10));
     world.publish(&load(&site(0, "", limited).replace("\"app\"", "\"shop\"")));
     world.run_for(millis(10));
-    assert_eq!(&*world.tables[1].1.groups[0].name, "shop");
+    assert_eq!(world.tables[1].1.groups[0].name(), "shop");
     let second = world.client(WEB, vec![send(&request("GET", "/second"))]);
     world.run_for(millis(100));
     assert_eq!(world.seen_by(1).len(), 1);

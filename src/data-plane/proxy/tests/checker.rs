@@ -221,7 +221,7 @@ pub(super) fn check_requests(world: &World, requests: &BTreeMap<u64, Request>) {
 
 fn allows(table: &Table, group: &str, address: SocketAddr) -> bool {
     let group = table.group_named(group).expect("a group");
-    let mut backends = group.backends.iter();
+    let mut backends = group.backends().iter();
     backends.any(|it| it.address == address && it.withdrawal.state == BackendState::Ready)
 }
 
@@ -336,15 +336,19 @@ pub(super) fn check_nothing_is_left(world: &mut World) {
 }
 
 fn check_group(group: &Group, has_stopped: bool) {
-    assert_eq!(group.load.in_flight(), 0, "{}: in flight", group.name);
-    assert_eq!(group.queue.waiting(), 0, "{}: waiting", group.name);
-    let gates = group.backends.iter().map(|backend| &backend.limits.gate);
-    for gate in gates.chain([&group.breaker.gate]) {
+    assert_eq!(group.load().in_flight(), 0, "{}: in flight", group.name());
+    assert_eq!(group.queue().waiting(), 0, "{}: waiting", group.name());
+    let gates = group.backends().iter().map(|backend| &backend.limits.gate);
+    for gate in gates.chain([&group.breaker().gate]) {
         let kinds = [Limited::Connections, Limited::Requests, Limited::Retries];
         let taken = kinds.map(|kind| gate.taken(kind));
-        assert!(taken == [0; 3] || has_stopped, "{}: {taken:?}", group.name);
+        assert!(
+            taken == [0; 3] || has_stopped,
+            "{}: {taken:?}",
+            group.name()
+        );
     }
-    for backend in &group.backends {
+    for backend in group.backends() {
         assert_eq!(backend.load.in_flight(), 0, "{}: in flight", backend.id);
         assert_eq!(backend.long_connections(), 0, "{}: long", backend.id);
         let mut workers = backend.stats.iter();

@@ -213,7 +213,7 @@ fn client_that_does_not_read_pauses_the_backend() {
     let request = send(&accepting("GET /", "gzip"));
     let client = world.client(WEB, vec![Act::Read(false), request]);
     world.run_for(millis(1000));
-    let stats = world.tables[0].1.groups[0].backends[0].stats.iter();
+    let stats = world.tables[0].1.groups[0].backends()[0].stats.iter();
     let received: u64 = stats.map(|stats| stats.bytes_received.read()).sum();
     assert!(received < LENGTH as u64 / 2, "{received}");
     world.go_on(&client, vec![Act::Read(true)]);

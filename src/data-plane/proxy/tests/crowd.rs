@@ -128,7 +128,7 @@ impl Stadium {
     /// Sets whether a backend of the first group is up.
     pub(super) fn set_up(&self, number: usize, available: bool) {
         let (_, table) = self.world.tables.last().expect("a table");
-        let standing = &table.groups[0].backends[number - 1].standing;
+        let standing = &table.groups[0].backends()[number - 1].standing;
         standing.set(Availability {
             available,
             ..Availability::default()

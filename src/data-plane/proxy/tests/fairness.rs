@@ -128,7 +128,7 @@ fn low_priority_is_served_last_and_displaced_first() {
     world.run_for(millis(300));
     assert_eq!(targets(&world), ["/", "/a", "/b", "/low2"]);
     let (_, table) = world.tables.last().expect("a table");
-    let queue = &table.group_named("app").expect("a group").queue.waiting;
+    let queue = &table.group_named("app").expect("a group").queue().waiting;
     assert_eq!(
         [Priority::Normal, Priority::Low].map(|priority| queue.rejected(priority)),
         [0, 1]
@@ -203,7 +203,7 @@ fn stalled_transfer_loses_its_place_only_while_another_client_waits() {
         });
         let _holder = connect(&mut world, 1, acts);
         world.run_for(millis(12_000));
-        assert_eq!(world.tables[0].1.groups[0].load.in_flight(), 1);
+        assert_eq!(world.tables[0].1.groups[0].load().in_flight(), 1);
         let other = get(&mut world, 2, "/");
         assert_eq!(world.wait_for(&other, 0).unwrap().status(), status);
     }

@@ -177,8 +177,8 @@ fn deadline_of_a_client_is_no_failure_of_its_backend_or_group() {
         browser.run(&mut world, 60, true);
         let text = browser.text(id);
         assert!(text.contains("grpc-status: 4\r\n"), "{resets}: {text}");
-        assert_eq!(group.standing.results().no_response, 0, "{resets}");
-        let faults = &group.backends[0].stats.for_worker(WorkerId(0)).faults;
+        assert_eq!(group.standing().results().no_response, 0, "{resets}");
+        let faults = &group.backends()[0].stats.for_worker(WorkerId(0)).faults;
         let counted = [
             Fault::DeadlineExceeded,
             Fault::UpstreamTimeout,

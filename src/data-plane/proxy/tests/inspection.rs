@@ -10,7 +10,7 @@ use weir_state::{RankBy, RequestPhase};
 use weir_telemetry::top::{TopHistory, TopKind};
 
 use crate::tests::peers::Act;
-use crate::tests::site::{ending, millis, request, respond, send};
+use crate::tests::site::{ending, millis, reply, request, respond, send};
 use crate::tests::world::World;
 
 pub(super) fn inquire<T>(world: &mut World, inquiry: impl FnOnce(SyncSender<T>) -> Inquiry) -> T {
@@ -57,6 +57,19 @@ fn oldest_requests_are_found_behind_more_connections_than_one_iteration_looks_at
     assert!((6400..7000).contains(&oldest.age_ms), "{oldest:?}");
     assert_eq!(dump.phases[RequestPhase::Wait as usize], 13);
     assert_eq!(dump.hanging.values().map(|it| it.count).sum::<u64>(), 4);
+}
+
+#[test]
+fn time_in_the_queue_does_not_make_a_backend_hang() {
+    let mut world = World::site(1, "", "requests_max = 1");
+    world.backend(1, |_, _| vec![Act::Wait(4_000_000), reply("")]);
+    for client in [world.connect(), world.connect()] {
+        world.go_on(&client, vec![send(&request("GET", "/"))]);
+    }
+    world.run_for(millis(7_000));
+    let dump = list(&mut world, RequestFilter::default(), 2);
+    assert_eq!(dump.phases[RequestPhase::Wait as usize], 1);
+    assert!(dump.hanging.is_empty());
 }
 
 #[test]

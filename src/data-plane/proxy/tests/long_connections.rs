@@ -50,7 +50,7 @@ fn removed_backend_loses_long_connections_one_by_one_and_young_relays_last() {
     let events = stadium.admit(WEB, Wish::Events, 100, 1);
     let young = stadium.admit(TCP, Wish::Tunnel, 10, 1);
     let downloads = stadium.admit(WEB, Wish::Download, 10, 1);
-    let stats = stadium.world.tables[0].1.groups[0].backends[0]
+    let stats = stadium.world.tables[0].1.groups[0].backends()[0]
         .stats
         .clone();
     let start = stadium.publish(&with_backend(2, "4s"));

@@ -35,7 +35,7 @@ fn start(world: &mut World, request: &str) -> Caller {
 /// Returns the new bytes of a turn and the unread bytes, for each backend.
 fn ratings(world: &World, topic: char) -> Vec<(u64, u64)> {
     let group = &world.tables.last().unwrap().1.groups[0];
-    let source = group.prefixes.as_ref().unwrap().source();
+    let source = group.placement().prefixes.as_ref().unwrap().source();
     let text = source
         .extract_text(body(topic, 1, 2000).as_bytes())
         .unwrap();
@@ -119,7 +119,11 @@ fn text_is_unread_until_the_first_byte_of_the_body() {
     assert_eq!(unread(&world), [2007]);
     world.run_for(millis(60));
     assert_eq!(unread(&world), [0]);
-    let prefixes = world.tables[0].1.groups[0].prefixes.clone().unwrap();
+    let prefixes = world.tables[0].1.groups[0]
+        .placement()
+        .prefixes
+        .clone()
+        .unwrap();
     let stats = prefixes.stats().iter().next().unwrap();
     assert!((50_000..60_000).contains(&stats.first_byte.sum_micros()));
     assert_eq!(

@@ -130,7 +130,7 @@ fn events_in_response_to_a_post_are_left_to_the_policy() {
         let crowd = stadium.admit(WEB, wish, 4, 1);
         stadium.run_seconds(2);
         assert_eq!(crowd.borrow().by_backend(1), [4]);
-        let backend = &stadium.world.tables[0].1.groups[0].backends[0];
+        let backend = &stadium.world.tables[0].1.groups[0].backends()[0];
         assert_eq!(backend.long_connections(), expected);
     }
 }

@@ -209,7 +209,7 @@ fn session_ends_when_its_backend_goes_down_if_the_group_says_so() {
         let client = connect(&mut world, vec![send("x")]);
         world.run_for(millis(2_500));
         assert_eq!(ending(&client), None);
-        for backend in &world.tables[0].1.groups[0].backends {
+        for backend in world.tables[0].1.groups[0].backends() {
             backend.standing.set(Availability {
                 available: false,
                 ..Availability::default()

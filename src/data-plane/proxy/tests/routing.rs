@@ -256,7 +256,7 @@ fn random_key_splits_the_connections_of_a_tcp_listener() {
 
 #[test]
 fn backup_serves_while_the_others_are_down() {
-    let backends = "outlier = { consecutive_connect_failures = 1, base_ejection_time = \"5s\" }\n\
+    let backends = "outlier = { consecutive_connect_failures = 1 }\n\
                     backend = [{ address = \"10.0.0.1:80\" }, \
                     { address = \"10.0.0.2:80\", backup = true }]";
     for (is_down, expected) in [(false, "1"), (true, "2")] {

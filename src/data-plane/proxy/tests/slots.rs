@@ -53,10 +53,10 @@ impl LimitCase {
         let mut world = World::site(0, listener, &self.group);
         world.backend(1, |_, _| vec![Act::Wait(1_000_000), reply("")]);
         let group = &world.tables[0].1.groups[0];
-        let gate = if group.breaker.limits.is_some() || group.breaker.queues_above.is_some() {
-            Arc::clone(&group.breaker.gate)
+        let gate = if group.breaker().limits.is_some() || group.breaker().queues_above.is_some() {
+            Arc::clone(&group.breaker().gate)
         } else {
-            Arc::clone(&group.backends[0].limits.gate)
+            Arc::clone(&group.backends()[0].limits.gate)
         };
         gate.set_part(self.what, part);
         (world, gate)
@@ -175,7 +175,7 @@ fn hashed(key: &str) -> (World, Arc<LimitCounter>, u8) {
     let own = if unshared.seen_by(1).is_empty() { 2 } else { 1 };
     let world = start();
     let gate = Arc::clone(
-        &world.tables[0].1.groups[0].backends[usize::from(own) - 1]
+        &world.tables[0].1.groups[0].backends()[usize::from(own) - 1]
             .limits
             .gate,
     );

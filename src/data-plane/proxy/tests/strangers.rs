@@ -53,7 +53,8 @@ fn get(target: &str, client: &str, cookie: &str) -> String {
 }
 
 fn ejected(world: &World) -> usize {
-    world.tables[0].1.groups[0].ejected()
+    let backends = world.tables[0].1.groups[0].backends().iter();
+    backends.filter(|backend| backend.is_ejected()).count()
 }
 
 /// Returns a cookie for each backend.

@@ -49,7 +49,7 @@ fn only_the_request_that_waits_has_a_time_and_the_limit_that_it_waits_for() {
 fn reported_capacity_is_the_reason_if_it_is_below_the_configured_limit() {
     let group = "backend = [{ address = '10.0.0.1:80', requests_max = 5 }]";
     let mut logged = LoggedSite::new(&site(0, "", group));
-    let standing = &logged.world.tables[0].1.groups[0].backends[0].standing;
+    let standing = &logged.world.tables[0].1.groups[0].backends()[0].standing;
     standing.set(Availability {
         capacity: Some(1),
         ..standing.get()
@@ -72,6 +72,17 @@ fn wait_is_logged_if_the_client_leaves_or_is_rejected() {
 }
 
 #[test]
+fn adaptive_limit_is_the_reason_while_it_is_in_force() {
+    let mut logged = LoggedSite::new(&site(1, "", "requests_max = 'auto'"));
+    let group = &logged.world.tables[0].1.groups[0];
+    let now = logged.world.unix_micros();
+    let usual = std::time::Duration::from_millis(300);
+    group.auto_limit().resume(group, 1, usual, u64::MAX, now);
+    let _clients = [logged.begin(), logged.begin()];
+    assert_eq!(logged.waits()[1], (200, 3, Some(WaitReason::AdaptiveLimit)));
+}
+
+#[test]
 fn restart_is_the_reason_although_the_group_has_a_limit() {
     let mut logged = LoggedSite::new(&site(1, "", "requests_max = 1"));
     logged.world.refuse(1);
@@ -85,7 +96,7 @@ fn restart_is_the_reason_although_the_group_has_a_limit() {
 fn first_checks_are_the_reason_while_the_group_awaits_them() {
     let mut logged = LoggedSite::new(&site(1, "", "requests_max = 1"));
     let group = &logged.world.tables[0].1.groups[0];
-    group.standing.set_awaits_checks(true);
+    group.standing().set_awaits_checks(true);
     let _clients = [logged.begin(), logged.begin()];
     assert_eq!(logged.waits()[1], (200, 3, Some(WaitReason::FirstChecks)));
 }

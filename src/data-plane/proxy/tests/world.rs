@@ -153,6 +153,10 @@ impl World {
         self.network.borrow().clock.micros()
     }
 
+    pub(super) fn unix_micros(&self) -> u64 {
+        self.network.borrow().clock.unix_time().as_micros() as u64
+    }
+
     pub(super) fn publish(&mut self, config: &Config) {
         let epoch = Epoch::from_revision(self.tables.len() as u64 + 1);
         let mut resolved = Resolved::default();
@@ -205,8 +209,8 @@ impl World {
     fn serve_logins(&mut self, table: &Table) {
         let groups = table.groups.iter();
         let logins =
-            groups.filter(|group| group.config.is_for_login_url() || &*group.name == "login");
-        for backend in logins.flat_map(|group| &group.backends) {
+            groups.filter(|group| group.config().is_for_login_url() || group.name() == "login");
+        for backend in logins.flat_map(|group| group.backends()) {
             let address = backend.address.socket_addr().expect("a port");
             if !self.backends.contains_key(&address) {
                 let respond: Responder = Box::new(|_, question, _| login_service(question));
@@ -371,13 +375,13 @@ fn share_unchanged(table: &mut Arc<Table>, before: &Table) {
     let table = Arc::get_mut(table).expect("the table is new");
     for (group, previous) in table.groups.iter_mut().zip(&before.groups) {
         let backends = |group: &Group| -> Vec<_> {
-            let backends = group.backends.iter();
+            let backends = group.backends().iter();
             let each = backends.map(|it| (it.slot, it.tls.clone(), it.shared_by.len()));
             each.collect()
         };
         // Sticky cookies also depend on previous names, which the configuration does not show.
-        if group.sticky.is_none()
-            && (group.slot, &group.config) == (previous.slot, &previous.config)
+        if group.placement().sticky.is_none()
+            && (group.slot(), group.config()) == (previous.slot(), previous.config())
             && backends(group) == backends(previous)
         {
             *group = Arc::clone(previous);

@@ -161,12 +161,12 @@ pub(super) fn connect(
     group: &Group,
     turn: &mut u32,
 ) -> Result<OwnedFd, Errno> {
-    let socket = connect_from(calls, backend, &group.connection.sources, turn)?;
+    let socket = connect_from(calls, backend, &group.transport().connection.sources, turn)?;
     let TcpKeepalive {
         idle,
         interval,
         count,
-    } = group.connection.keepalive;
+    } = group.transport().connection.keepalive;
     if idle.is_some() {
         // The connection also works without keepalive probes.
         let _ = calls.keep_alive(socket.as_fd(), idle, interval, count);
@@ -204,7 +204,7 @@ pub(crate) fn header_for(
     group: &Group,
     endpoints: impl FnOnce() -> Option<Endpoints>,
 ) -> Option<Vec<u8>> {
-    let version = match group.proxy_protocol? {
+    let version = match group.transport().proxy_protocol? {
         ProxyProtocol::V1 => ProxyVersion::V1,
         ProxyProtocol::V2 => ProxyVersion::V2,
     };

@@ -39,14 +39,14 @@ impl<'t> CurrentTable<'t> {
         let groups = &self.table.groups;
         if groups
             .get(previous.index())
-            .is_some_and(|group| group.slot == slot)
+            .is_some_and(|group| group.slot() == slot)
         {
             return Some(previous);
         }
         if self.groups.is_empty() {
             self.groups = groups
                 .positioned()
-                .map(|(position, group)| (group.slot, GroupIndex(position as u32)))
+                .map(|(position, group)| (group.slot(), GroupIndex(position as u32)))
                 .collect();
         }
         self.groups.get(&slot).copied()
@@ -60,7 +60,7 @@ impl<'t> CurrentTable<'t> {
         let positions = self.backends.entry(group).or_insert_with(|| {
             let backends = (0..)
                 .map(BackendIndex)
-                .zip(&self.table.group(group).backends);
+                .zip(self.table.group(group).backends());
             backends
                 .map(|(index, backend)| (backend.slot, index))
                 .collect()

@@ -46,9 +46,9 @@ impl FailureCounts {
         fault: Fault,
         reason: FailureReason,
     ) {
-        let backend = backend.map(|index| group.backends[index.index()].slot);
+        let backend = backend.map(|index| group.backends()[index.index()].slot);
         self.count(FailedRequests {
-            place: FailurePlace::Group(group.slot, backend),
+            place: FailurePlace::Group(group.slot(), backend),
             fault,
             reason,
             count: 1,

@@ -31,7 +31,7 @@ impl HeldText {
 
     #[cold]
     pub(super) fn sent(&mut self, group: &Group, attempt: &SentAttempt, worker: WorkerId) {
-        if let (Some(prefixes), Some(upstream)) = (&group.prefixes, attempt.upstream) {
+        if let (Some(prefixes), Some(upstream)) = (&group.placement().prefixes, attempt.upstream) {
             let permit = prefixes.sent(attempt.backend(), &self.text, worker);
             self.unread.push((upstream, permit));
         }
@@ -49,7 +49,7 @@ impl HeldText {
         let permit = attempt
             .upstream
             .and_then(|upstream| self.withdraw(upstream));
-        if let (Some(prefixes), Some(permit)) = (&group.prefixes, permit) {
+        if let (Some(prefixes), Some(permit)) = (&group.placement().prefixes, permit) {
             let micros = now_micros.saturating_sub(attempt.sent_micros);
             prefixes.responded(permit, worker, outcome, micros);
         }

@@ -46,7 +46,7 @@ impl Upstreams {
         host: Option<&VerifiedName>,
         has_long_head: bool,
     ) -> Result<Option<AttemptConnection>, Fault> {
-        let backend = &group.backends[attempt.backend.index()];
+        let backend = &group.backends()[attempt.backend.index()];
         let pool = &mut self.pools[backend.slot.index()];
         let tick = conns.clock.now.tick;
         let needs_unused = has_long_head && !group.limits_connections(backend);
@@ -78,8 +78,8 @@ impl Upstreams {
 
     /// Whether a request can use an open HTTP/2 connection to a backend.
     pub(crate) fn has_place(&self, group: &Group, backend: BackendIndex) -> bool {
-        let slot = group.backends[backend.index()].slot;
-        group.http2.is_some() && !self.pools[slot.index()].idle.is_empty()
+        let slot = group.backends()[backend.index()].slot;
+        group.transport().http2.is_some() && !self.pools[slot.index()].idle.is_empty()
     }
 
     /// Returns the state of a new HTTP/2 connection to a backend.
@@ -110,7 +110,7 @@ impl Upstreams {
                 idle_max: http2.idle_connections_max,
                 permits,
             })),
-            head: group.timeouts.connect,
+            head: group.timeouts().connect,
             idle: http2.idle_timeout,
         };
         let scheme = match backend.tls {
@@ -163,7 +163,7 @@ impl Upstreams {
         backend: BackendIndex,
         stream: Key,
     ) {
-        let backend = &group.backends[backend.index()];
+        let backend = &group.backends()[backend.index()];
         if !group.limits_connections(backend)
             && let Some(parent) = conns.parent(stream)
             && let Some(session) = conns.http2_session(parent)

@@ -36,7 +36,7 @@ use rustix::io::Errno;
 use weir_balance::backends::attempt::{
     AbandonedWork, Attempt, AttemptRequest, Attempts, ConnectionPermits, HealthReport, LocalGroup,
 };
-use weir_balance::backends::availability::{ClientMark, ExchangeResult, HalfOpenProbe};
+use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::queue::claim::UrlName;
 use weir_balance::backends::queue::{FreedCapacity, LimitUpkeep, Ticket, Wakeups};
@@ -184,7 +184,7 @@ impl Upstreams {
         // A connection with a PROXY header serves one client.
         let pooled = pooled
             && reservation.is_none()
-            && group.proxy_protocol.is_none()
+            && group.transport().proxy_protocol.is_none()
             && !needs.is_some_and(|needs| needs.is_http1);
         let host = needs.and_then(|needs| needs.server_name.as_ref());
         loop {
@@ -200,15 +200,15 @@ impl Upstreams {
                     pooled && (pools[slot.index()].find(conns, host).is_some() || shared.has(slot))
                 },
             };
-            let local = &mut self.groups[group.slot.index()];
+            let local = &mut self.groups[group.slot().index()];
             let mut attempt = match unlikely(admitted.take()) {
                 Some(attempt) => attempt,
                 None => attempts.next(&request, local)?,
             };
-            let idle = if unlikely(group.http2.is_some() && pooled) {
+            let idle = if unlikely(group.transport().http2.is_some() && pooled) {
                 self.take_place(conns, group, &mut attempt, host, has_long_head)?
             } else if let Some(owner) = unlikely(owner) {
-                let wanted = group.backends[attempt.backend.index()].slot;
+                let wanted = group.backends()[attempt.backend.index()].slot;
                 let reserved = self.private.reserved.take(owner, |slot, _| slot == wanted);
                 reserved.map(AttemptConnection::Idle)
             } else {
@@ -237,11 +237,11 @@ impl Upstreams {
         let pooled = pooled && placement.reservation().is_none();
         let search = placement.search()?;
         let group = search.group;
-        if !group.queue.waiting.is_empty() {
+        if !group.queue().waiting.is_empty() {
             // A hedge would take capacity from a request that has no backend yet.
             return None;
         }
-        let pooled = pooled && group.proxy_protocol.is_none();
+        let pooled = pooled && group.transport().proxy_protocol.is_none();
         let host = search.needs.and_then(|needs| needs.server_name.as_ref());
         let pools = &self.pools;
         let request = AttemptRequest {
@@ -252,9 +252,9 @@ impl Upstreams {
             retries_max: search.retries_max,
             has_idle: &|slot| pooled && pools[slot.index()].find(conns, host).is_some(),
         };
-        let local = &mut self.groups[group.slot.index()];
+        let local = &mut self.groups[group.slot().index()];
         let mut attempt = search.attempts.hedge(&request, local)?;
-        let idle = if group.http2.is_some() && pooled {
+        let idle = if group.transport().http2.is_some() && pooled {
             self.take_place(conns, group, &mut attempt, host, search.has_long_head)
                 .ok()?
         } else {
@@ -284,7 +284,7 @@ impl Upstreams {
         if attempt.connection.is_some() {
             return Ok(None);
         }
-        let backend = &group.backends[attempt.backend.index()];
+        let backend = &group.backends()[attempt.backend.index()];
         let pool = &mut self.pools[backend.slot.index()];
         // The pool has HTTP/2 connections if the group was changed to HTTP/2 after the request was
         // routed.
@@ -309,11 +309,12 @@ impl Upstreams {
         group: &Group,
         attempt: &mut Attempt,
     ) -> Result<Option<AttemptConnection>, Fault> {
-        let backend = &group.backends[attempt.backend.index()];
+        let backend = &group.backends()[attempt.backend.index()];
         while let Some(connection) = self.shared.take(backend.slot) {
             // TLS connections are not shared, so this one is useless if the group uses TLS now.
             // Bytes that have arrived since would be taken for the next response.
-            let is_usable = backend.tls.is_none() && connection.settings == group.connection;
+            let is_usable =
+                backend.tls.is_none() && connection.settings == group.transport().connection;
             if is_usable && !conns.driver.has_input(connection.socket.as_fd()) {
                 return Ok(Some(AttemptConnection::Shared(Box::new(connection))));
             }
@@ -334,8 +335,8 @@ impl Upstreams {
         attempt: &Attempt,
         idle: Option<AttemptConnection>,
     ) -> Result<AttemptConnection, Errno> {
-        let backend = &group.backends[attempt.backend.index()];
-        let local = &mut self.groups[group.slot.index()];
+        let backend = &group.backends()[attempt.backend.index()];
+        let local = &mut self.groups[group.slot().index()];
         let connection = match idle {
             Some(connection) => {
                 backend.stats.for_worker(self.worker).reuses.inc();
@@ -362,25 +363,24 @@ impl Upstreams {
     fn not_started(
         &mut self,
         group: &Group,
-        mut attempt: Attempt,
+        attempt: Attempt,
         error: Errno,
         now: LoopTime,
     ) -> Result<(), Fault> {
-        let backend = &group.backends[attempt.backend.index()];
+        let backend = &group.backends()[attempt.backend.index()];
         tracing::debug!(%error, backend = %backend.id, "connect failed");
         backend.stats.for_worker(self.worker).connect_failures.inc();
         if is_refusal(error) {
             backend.standing.begin_refusing(now.unix_micros());
         }
         if is_backend_error(error) {
-            let probe = &mut attempt.permits.probe;
             let result = ExchangeResult::ConnectFailed;
             self.record_at(
                 group,
                 attempt.backend,
                 result,
                 || ClientMark::from(None),
-                probe,
+                now,
             );
             let reason = classify_error(error, false);
             let failures = &mut self.failures;
@@ -413,10 +413,10 @@ impl Upstreams {
         permits: Option<ConnectionPermits>,
         needs: Option<&ConnectionNeeds>,
     ) -> Key {
-        let backend = &group.backends[backend.index()];
+        let backend = &group.backends()[backend.index()];
         self.opened(backend);
         let permits = hold(permits);
-        let generation = match unlikely(group.connection.http2) {
+        let generation = match unlikely(group.transport().connection.http2) {
             None => self.pools[backend.slot.index()].generation_for(group, backend),
             // The pool has only connections with HTTP/2.
             Some(_) if needs.is_some_and(|needs| needs.is_http1) => None,
@@ -432,7 +432,7 @@ impl Upstreams {
         };
         let tls = backend.tls.as_deref();
         let key = conns.connect(socket, tls, needs, |_| Role::Upstream(upstream));
-        conns.set_deadline(key, group.timeouts.connect.ticks());
+        conns.set_deadline(key, group.timeouts().connect.ticks());
         key
     }
 
@@ -467,8 +467,8 @@ impl Upstreams {
         reusable: bool,
     ) {
         let group = placement.group();
-        let idle_max = group.map_or(0, |group| match group.proxy_protocol {
-            None => group.idle_connections_max,
+        let idle_max = group.map_or(0, |group| match group.transport().proxy_protocol {
+            None => group.transport().idle_connections_max,
             // A connection with a PROXY header serves only one client.
             Some(_) => 0,
         });
@@ -492,7 +492,7 @@ impl Upstreams {
         upstream.exchange = None;
         upstream.reused = true;
         let is_limited = pool.queue.is_some();
-        let timeout = upstream.idle_ticks(group.map_or(0, |group| group.timeouts.idle.ticks()));
+        let timeout = upstream.idle_ticks(group.map_or(0, |group| group.timeouts().idle.ticks()));
         let slot = upstream.slot;
         if let Some(reservation) = placement.reservation() {
             return private::keep_reserved(self, conns, key, reservation, timeout, idle_max);
@@ -534,7 +534,7 @@ impl Upstreams {
     /// a permit that a request needs for a connection with another name or protocol.
     #[cold]
     pub(super) fn make_room<D: Driver>(&mut self, conns: &mut Connections<D>, group: &Group) {
-        for backend in &group.backends {
+        for backend in group.backends() {
             if group.limits_connections(backend) && self.close_oldest(conns, backend.slot) {
                 return;
             }
@@ -546,22 +546,22 @@ impl Upstreams {
     #[cold]
     fn offer<D: Driver>(&mut self, conns: &mut Connections<D>, group: &Group, backend: &Backend) {
         self.pools[backend.slot.index()].publish(self.worker);
-        for gate in [&backend.limits.gate, &group.breaker.gate] {
+        for gate in [&backend.limits.gate, &group.breaker().gate] {
             gate.reclaim_by(|| Arc::clone(&self.shared).into());
         }
         // Pairs with the fence of a new ticket: either this worker sees the ticket, or the worker
         // with the ticket sees the idle connection and asks for it.
         fence(Ordering::SeqCst);
-        let waiting = &group.queue.waiting;
+        let waiting = &group.queue().waiting;
         let exceeds = group.owes_connections(backend);
         if !exceeds
             & waiting.is_empty()
             & !backend.limits.is_starved()
-            & !group.breaker.is_starved()
+            & !group.breaker().is_starved()
         {
             return;
         }
-        if group.http2.is_some() {
+        if group.transport().http2.is_some() {
             while exceeds && self.close_oldest(conns, backend.slot) {}
             return self.close_unused_http2(backend.slot, conns);
         }
@@ -570,10 +570,10 @@ impl Upstreams {
                 if subqueue.can_use(backend.slot) {
                     subqueue.needs_new_connection
                 } else {
-                    group.breaker.connections_max().is_some()
+                    group.breaker().connections_max().is_some()
                 }
             });
-        if exceeds || needs_new || !backend.is_in_rotation() || group.is_inactive(backend) {
+        if exceeds || needs_new || !backend.is_in_rotation() || group.tiers().is_inactive(backend) {
             // Closing the idle connections makes room for a new one, which the waiting request may
             // need: a TLS session cannot move to another worker.
             self.close_pool(backend.slot, conns);
@@ -645,7 +645,7 @@ impl Upstreams {
 
     /// Asks the other workers for an idle connection to a backend of `group`, if there is one.
     fn request_connection(&self, group: &Group) {
-        if group.backends.iter().any(|backend| {
+        if group.backends().iter().any(|backend| {
             let mut workers = backend.stats.iter();
             group.limits_connections(backend)
                 && workers.any(|worker| worker.connections_idle.read() > 0)
@@ -714,10 +714,11 @@ impl Upstreams {
             Some(upstream) if may_linger && !upstream.is_stream => {
                 upstream.exchange = None;
                 upstream.closing = true;
+                let deadline = ticks(work.wait_max());
                 self.abandoned.insert(key, work);
                 conns.cancel_transfer(key);
                 conns.finish(key);
-                conns.set_deadline(key, ticks(AbandonedWork::HELD_MAX));
+                conns.set_deadline(key, deadline);
                 conns.resume_reading(key);
             }
             _ => {
@@ -813,7 +814,7 @@ impl Upstreams {
         for at in 0..self.limited.len() {
             let (group, backend) = self.limited[at];
             let group = table.group(group);
-            let backend = &group.backends[backend.index()];
+            let backend = &group.backends()[backend.index()];
             while group.owes_connections(backend)
                 && let Some(unused) = self.shared.take(backend.slot)
             {
@@ -846,22 +847,17 @@ impl Upstreams {
     #[inline(always)]
     pub(super) fn record(
         &mut self,
-        placement: &mut Placement,
+        placement: &Placement,
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
+        now: LoopTime,
     ) {
-        if let Some((group, attempt)) = placement.attempt_in_group_mut() {
-            self.record_at(
-                group,
-                attempt.backend(),
-                result,
-                client,
-                attempt.guard.probe_mut(),
-            );
+        if let Some((group, attempt)) = placement.attempt_in_group() {
+            self.record_at(group, attempt.backend(), result, client, now);
         }
     }
 
-    /// Records what an attempt shows about the health of a backend, and ends its half-open probe.
+    /// Records what an attempt shows about the health of a backend.
     #[inline(always)]
     pub(super) fn record_at(
         &mut self,
@@ -869,20 +865,15 @@ impl Upstreams {
         backend: BackendIndex,
         result: ExchangeResult,
         client: impl FnOnce() -> ClientMark,
-        probe: &mut HalfOpenProbe,
+        now: LoopTime,
     ) {
-        let report = group.record_result(backend, self.worker, result, client, probe);
+        let report =
+            group
+                .judge()
+                .record_result(backend, self.worker, result, client, now.unix_micros());
         if let Some(report) = unlikely(report) {
-            self.report(report);
+            self.reports.push(report);
         }
-    }
-
-    #[cold]
-    fn report(&mut self, report: HealthReport) {
-        if let HealthReport::Ejected { backend, cause } = report {
-            tracing::debug!(slot = backend.0, cause = cause.name(), "backend ejected");
-        }
-        self.reports.push(report);
     }
 
     /// Removes and returns the reports for the control thread.

@@ -29,14 +29,14 @@ pub(crate) fn apply_table<D: Driver>(
     let mut closes = vec![false; backends];
     let changes = table.changed_groups(before);
     for group in changes.clone().filter_map(|change| change.before) {
-        for backend in &group.backends {
+        for backend in group.backends() {
             let pool = &mut upstreams.pools[backend.slot.index()];
             (pool.is_used, pool.standing) = (false, None);
             closes[backend.slot.index()] = true;
         }
     }
     for group in changes.clone().filter_map(|change| change.after) {
-        for backend in &group.backends {
+        for backend in group.backends() {
             let pool = &mut upstreams.pools[backend.slot.index()];
             pool.stats = Some(backend.stats.clone());
             pool.standing = Some(backend.standing.clone());
@@ -44,7 +44,7 @@ pub(crate) fn apply_table<D: Driver>(
             pool.limit_age(group, pool_clock(conns, upstreams.seed, backend.slot));
             let is_same = pool.adopt_settings(group, backend);
             let is_limited = group.limits_connections(backend);
-            pool.queue = is_limited.then(|| group.queue.waiting.clone());
+            pool.queue = is_limited.then(|| group.queue().waiting.clone());
             closes[backend.slot.index()] = pool.is_in_maintenance() || !is_same;
         }
     }
@@ -103,7 +103,7 @@ fn find_limited(upstreams: &mut Upstreams, before: Option<&Table>, table: &Table
         let Some(group) = change.after else {
             continue;
         };
-        let backends = (0..).map(BackendIndex).zip(&group.backends);
+        let backends = (0..).map(BackendIndex).zip(group.backends());
         let limited = backends.filter(|(_, backend)| group.limits_connections(backend));
         let index = GroupIndex(change.index as u32);
         upstreams.limited.extend(limited.map(|(at, _)| (index, at)));
@@ -116,7 +116,7 @@ fn check(upstreams: &Upstreams, table: &Table) {
     let (mut limited, mut used) = (Vec::new(), vec![false; upstreams.pools.len()]);
     for (position, group) in table.groups.positioned() {
         let index = GroupIndex(position as u32);
-        for (at, backend) in (0..).map(BackendIndex).zip(&group.backends) {
+        for (at, backend) in (0..).map(BackendIndex).zip(group.backends()) {
             let pool = &upstreams.pools[backend.slot.index()];
             let is_limited = group.limits_connections(backend);
             assert_eq!(pool.queue.is_some(), is_limited);

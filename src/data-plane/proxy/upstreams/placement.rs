@@ -353,14 +353,14 @@ impl Placement {
     #[inline]
     pub(crate) fn attempt_timeout(&self) -> Option<Timeout> {
         self.own_timeout()
-            .or_else(|| self.group().map(Group::attempt_timeout))
+            .or_else(|| Some(self.group()?.attempts().attempt_timeout()))
     }
 
     /// Returns the longest pause within a response.
     #[inline]
     pub(crate) fn response_timeout(&self) -> Option<Timeout> {
         self.own_timeout()
-            .or_else(|| self.group().map(|group| group.timeouts.response))
+            .or_else(|| self.group().map(|group| group.timeouts().response))
     }
 
     /// Returns the longest silence on a tunnel.
@@ -369,13 +369,13 @@ impl Placement {
             .limits
             .as_ref()
             .and_then(|limits| limits.timeouts.tunnel);
-        own.or_else(|| self.group().map(|group| group.timeouts.tunnel))
+        own.or_else(|| self.group().map(|group| group.timeouts().tunnel))
     }
 
     /// Whether each attempt has a timeout of its own (`per_try_timeout`).
     pub(crate) fn limits_attempts(&self) -> bool {
         self.group().is_some_and(|group| {
-            self.own_timeout().is_none() && group.retry.per_try_timeout.is_some()
+            self.own_timeout().is_none() && group.retry().per_try_timeout.is_some()
         })
     }
 
@@ -384,7 +384,7 @@ impl Placement {
     #[inline]
     pub(crate) fn retries_max(&self, group: &Group) -> u32 {
         let own = unlikely(self.limits.as_ref()).and_then(|limits| limits.retries);
-        own.unwrap_or(group.retries_max)
+        own.unwrap_or(group.attempts().retries_max)
     }
 
     /// Whether a request with this method may be sent twice: it is idempotent, or the group retries
@@ -393,7 +393,7 @@ impl Placement {
     pub(crate) fn may_repeat(&self, method: Method) -> bool {
         method.is_idempotent()
             || self.group().is_some_and(|group| {
-                group.retry.retries_non_idempotent() && self.retries_max(group) > 0
+                group.retry().retries_non_idempotent() && self.retries_max(group) > 0
             })
     }
 
@@ -410,7 +410,7 @@ impl Placement {
     #[inline]
     pub(crate) fn backend(&self) -> Option<&Backend> {
         let attempt = self.attempt.as_ref()?;
-        self.group()?.backends.get(attempt.backend().index())
+        self.group()?.backends().get(attempt.backend().index())
     }
 
     /// The connection of the attempt in flight.
@@ -617,7 +617,7 @@ impl Placement {
         if let Some(group) = self.group()
             && self.claim().is_none()
         {
-            self.set_claim(group.queue.fairness.claim_of_client(client, priority));
+            self.set_claim(group.queue().fairness.claim_of_client(client, priority));
         }
     }
 
@@ -627,7 +627,7 @@ impl Placement {
         let Some(group) = self.group() else {
             return;
         };
-        let queue = &group.queue.waiting;
+        let queue = &group.queue().waiting;
         match fault {
             Fault::ClientAborted | Fault::DeadlineExceeded if !self.waits_for_key() => {
                 let claim = self.claim().unwrap_or(Claim::anonymous(priority));
@@ -669,11 +669,11 @@ impl Placement {
     #[inline]
     pub(crate) fn must_wait(&self, pooled: bool, worker: WorkerId) -> bool {
         self.group().is_some_and(|group| {
-            let queue = &group.queue.waiting;
+            let queue = &group.queue().waiting;
             unlikely(queue.is_contended())
                 && (queue.has_subqueue(self.subqueue(group, !pooled || self.needs_http1(), worker))
                     || self.claim().is_some_and(|claim| queue.is_capped(&claim)))
-                && !group.breaker.lacks_slots()
+                && !group.breaker().lacks_slots()
         })
     }
 
@@ -691,13 +691,13 @@ impl Placement {
         now_micros: u64,
     ) -> Result<Ticket, LimitReached> {
         let group = self.group().ok_or(LimitReached)?;
-        group.note_waiting(now_micros);
+        group.judge().note_waiting(now_micros);
         let pooled = url.is_some();
         let needs_new = !pooled
             || self.needs_http1()
             || self.reservation().is_some()
             || self.attempts.has_failed();
-        let queue = &group.queue;
+        let queue = group.queue();
         // A connection may last long, so it is no loss if some clients do not wait for one.
         let default_order = if pooled {
             QueueOrder::Auto
@@ -723,7 +723,7 @@ impl Placement {
                 Ok(ticket)
             }
             Err(full) => {
-                group.breaker.overflows.inc(Overflow::Pending);
+                group.breaker().overflows.inc(Overflow::Pending);
                 Err(full)
             }
         }
@@ -734,9 +734,9 @@ impl Placement {
     #[cold]
     fn subqueue(&self, group: &Group, needs_new_connection: bool, worker: WorkerId) -> SubqueueId {
         SubqueueId {
-            group: group.slot,
+            group: group.slot(),
             needs_new_connection,
-            worker: group.http2.map(|_| worker),
+            worker: group.transport().http2.map(|_| worker),
             backend: self.attempts.awaited_backend(group, &self.affinity),
             is_throttled: group.throttles(self.attempts.profile()),
         }
@@ -746,7 +746,7 @@ impl Placement {
         if group.waits_patiently(self.attempts.profile()) {
             u32::MAX
         } else {
-            group.queue.limits.length_max
+            group.queue().limits.length_max
         }
     }
 
@@ -773,13 +773,13 @@ impl Placement {
     pub(crate) fn is_at_inactive_backend(&self) -> bool {
         let found = self.group().zip(self.backend());
         self.upstream().is_some()
-            && found.is_some_and(|(group, backend)| group.is_inactive(backend))
+            && found.is_some_and(|(group, backend)| group.tiers().is_inactive(backend))
     }
 
     /// Records that another request has taken its place in the full queue, and returns its fault.
     pub(crate) fn displaced(&self) -> Fault {
         if let Some(group) = self.group() {
-            group.breaker.overflows.inc(Overflow::Pending);
+            group.breaker().overflows.inc(Overflow::Pending);
         }
         Fault::GroupFull
     }
@@ -788,12 +788,12 @@ impl Placement {
     /// that is long enough for them to arrive.
     pub(crate) fn queue_timeout(&self) -> Duration {
         self.group().map_or(Duration::ZERO, |group| {
-            let queue = &group.queue;
+            let queue = group.queue();
             let is_too_short = queue.limits.timeout < SLOTS_MOVE_WITHIN
                 && shared_limits::room(group).is_some_and(|room| queue.waiting() <= room);
             if group.waits_patiently(self.attempts.profile()) {
                 self.own_timeout()
-                    .unwrap_or(group.timeouts.response)
+                    .unwrap_or(group.timeouts().response)
                     .duration()
             } else if is_too_short {
                 SLOTS_MOVE_WITHIN
@@ -807,11 +807,11 @@ impl Placement {
     /// the size of the queue last only while slots can still arrive.
     pub(crate) fn keeps_place(&self) -> bool {
         self.group().is_some_and(|group| {
-            let queue = &group.queue;
+            let queue = group.queue();
             let is_lost = queue.waiting() > self.queue_length_max(group)
                 && shared_limits::room(group) == Some(0);
             if is_lost {
-                group.breaker.overflows.inc(Overflow::Pending);
+                group.breaker().overflows.inc(Overflow::Pending);
             }
             !is_lost
         })
@@ -824,11 +824,14 @@ impl Placement {
         let mut attempts = std::mem::take(&mut previous.attempts);
         let attempt = previous.attempt.take();
         let groups = previous.group().zip(self.group());
-        let groups = groups.filter(|(before, now)| before.slot == now.slot);
+        let groups = groups.filter(|(before, now)| before.slot() == now.slot());
         let find = |index: BackendIndex| {
             let (before, now) = groups?;
-            let slot = before.backends[index.index()].slot;
-            let position = now.backends.iter().position(|backend| backend.slot == slot);
+            let slot = before.backends()[index.index()].slot;
+            let position = now
+                .backends()
+                .iter()
+                .position(|backend| backend.slot == slot);
             position.map(|position| BackendIndex(position as u32))
         };
         attempts.move_to(find);
@@ -836,8 +839,9 @@ impl Placement {
             attempt.guard.move_to(find(attempt.backend())?);
             Some(attempt)
         });
-        let is_same_subqueue =
-            groups.is_some_and(|(before, now)| before.http2.is_some() == now.http2.is_some());
+        let is_same_subqueue = groups.is_some_and(|(before, now)| {
+            before.transport().http2.is_some() == now.transport().http2.is_some()
+        });
         self.replace_attempts(attempts);
         self.attempt = attempt;
         is_same_subqueue
@@ -849,12 +853,12 @@ impl Placement {
         let table = current.table();
         if let Some(previous) = self.group {
             let before = self.table.group(previous);
-            let Some(index) = current.find_group(before.slot, previous) else {
+            let Some(index) = current.find_group(before.slot(), previous) else {
                 return false;
             };
             let after = table.group(index);
             let mut find = |at: BackendIndex| {
-                current.find_backend(index, before.backends.get(at.index())?.slot)
+                current.find_backend(index, before.backends().get(at.index())?.slot)
             };
             if let Some(attempt) = &mut self.attempt {
                 let Some(backend) = find(attempt.backend()) else {

@@ -57,11 +57,11 @@ impl Pool {
     pub(super) fn adopt_settings(&mut self, group: &Group, backend: &Backend) -> bool {
         let is_same = self.generation_for(group, backend).is_some();
         if !is_same {
-            self.settings = Some(Arc::clone(&group.connection));
+            self.settings = Some(Arc::clone(&group.transport().connection));
             self.tls.clone_from(&backend.tls);
             self.connections_max = backend.limits.connections_max;
-            self.is_http2 = group.http2.is_some();
-            self.follows_host = group.connection.follows_host;
+            self.is_http2 = group.transport().http2.is_some();
+            self.follows_host = group.transport().connection.follows_host;
             self.generation = self.generation.next();
         }
         is_same
@@ -70,7 +70,7 @@ impl Pool {
     /// Sets the maximum age of connections. `second` is the time on the clock of this pool.
     pub(super) fn limit_age(&mut self, group: &Group, second: u64) {
         let age_max = group
-            .config
+            .config()
             .connection_age_max
             .and_then(|age| NonZeroU64::new(age.as_secs()));
         if std::mem::replace(&mut self.age_max, age_max) != age_max {
@@ -98,7 +98,7 @@ impl Pool {
         group: &Group,
         backend: &Backend,
     ) -> Option<PoolGeneration> {
-        let is_same = self.settings.as_ref() == Some(&group.connection)
+        let is_same = self.settings.as_ref() == Some(&group.transport().connection)
             && self.tls == backend.tls
             && self.connections_max == backend.limits.connections_max;
         is_same.then_some(self.generation)

@@ -158,11 +158,11 @@ pub(crate) fn lend<D: Driver>(
     let slot = conns.upstream(key)?.slot;
     let group = placement.group()?;
     let index = group
-        .backends
+        .backends()
         .iter()
         .position(|backend| backend.slot == slot)?;
-    let state = group.backends[index].standing.word().state();
-    if state == BackendState::Drain && group.sticky.is_none() {
+    let state = group.backends()[index].standing.word().state();
+    if state == BackendState::Drain && group.placement().sticky.is_none() {
         // The drain would not end while the client sends requests.
         upstreams.close(conns, key);
         return None;

@@ -82,7 +82,7 @@ impl SentAttempt {
     /// Counts it among the long connections of its backend, once, unless it has ended.
     pub(super) fn count_as_long(&mut self, group: &Group, worker: WorkerId) {
         if self.upstream.is_some() && !std::mem::replace(&mut self.is_long, true) {
-            let stats = &group.backends[self.backend().index()].stats;
+            let stats = &group.backends()[self.backend().index()].stats;
             stats.for_worker(worker).long_connections.up();
         }
     }
@@ -92,7 +92,7 @@ impl SentAttempt {
     pub(crate) fn end(&mut self, group: &Group, worker: WorkerId, claim: Option<&mut HeldClaim>) {
         group.leave(self.backend(), worker);
         if unlikely(std::mem::take(&mut self.is_long)) {
-            let stats = &group.backends[self.backend().index()].stats;
+            let stats = &group.backends()[self.backend().index()].stats;
             stats.for_worker(worker).long_connections.down();
         }
         self.guard.end(group, claim);

@@ -146,7 +146,7 @@ impl StatefulKeys {
                 let groups = redirects
                     .copied()
                     .chain(rule.owner(key))
-                    .map(|group| Arc::clone(&table.group(group).name))
+                    .map(|group| Arc::clone(table.group(group).shared_name()))
                     .collect();
                 self.held.insert(
                     hash,
@@ -204,7 +204,7 @@ impl StatefulKeys {
         let mut key = StatefulKey {
             rule: Arc::clone(stateful),
             hash: self.hash(rule, bytes),
-            mapped_to: placement.table().group(group).slot,
+            mapped_to: placement.table().group(group).slot(),
             room: stateful.holds.get(bytes).map(|hold| hold.room.clone()),
             wait: None,
             wait_end: None,
@@ -228,7 +228,7 @@ impl StatefulKeys {
         placement.set_stateful(Box::new(key));
         let slot = named?.group;
         let mut listed = stateful.redirect_to.iter().copied();
-        listed.find(|group| placement.table().group(*group).slot == slot)
+        listed.find(|group| placement.table().group(*group).slot() == slot)
     }
 
     /// Records that a backend has named the owner of a key. Returns false if the rule does not list
@@ -326,7 +326,7 @@ impl StatefulKeys {
             && let Some(timeout) = placement.response_timeout()
         {
             // A route that gives up sooner does not make the backend any faster.
-            let timeout = timeout.max(group.timeouts.response);
+            let timeout = timeout.max(group.timeouts().response);
             let until = now.saturating_add(micros(timeout.duration()));
             self.add_unanswered(key.hash, placement.epoch(), until);
         }
@@ -402,8 +402,8 @@ impl StatefulKey {
     pub(crate) fn listed_group(&self, table: &Table, name: &str) -> Option<GroupSlot> {
         let mut groups = self.rule.redirect_to.iter().map(|at| table.group(*at));
         groups
-            .find(|group| *group.name == *name)
-            .map(|group| group.slot)
+            .find(|group| group.name() == name)
+            .map(|group| group.slot())
     }
 
     pub(crate) fn has_open_attempts(&self) -> bool {

@@ -105,7 +105,10 @@ impl HoldScan {
         };
         let epoch = placement.epoch();
         let rule = placement.stateful().map(|key| Arc::clone(key.rule_name()));
-        let in_group = self.oldest.entry(Arc::clone(&group.name)).or_default();
+        let in_group = self
+            .oldest
+            .entry(Arc::clone(group.shared_name()))
+            .or_default();
         let oldest = in_group.entry(rule).or_insert((epoch, id));
         if epoch < oldest.0 {
             *oldest = (epoch, id);
@@ -115,8 +118,10 @@ impl HoldScan {
             && self.held.contains_key(&key.hash())
             && (placement.upstream().is_some() || key.has_open_attempts() || key.is_redirected())
         {
-            self.in_flight
-                .insert(key.hash(), BusyKey::InFlight(id, Arc::clone(&group.name)));
+            self.in_flight.insert(
+                key.hash(),
+                BusyKey::InFlight(id, Arc::clone(group.shared_name())),
+            );
         }
         if must_end(plane, client) {
             self.long.push(client);

@@ -145,7 +145,7 @@ impl<D: Driver> Worker<D> {
             // Waiting requests and clients may use new backends and higher limits.
             let groups = table.changed_groups(before);
             let groups = groups.filter_map(|change| change.after);
-            groups.for_each(|group| group.queue.waiting.open());
+            groups.for_each(|group| group.queue().waiting.open());
             let listeners = table.listeners.iter().flatten();
             listeners.for_each(|listener| listener.clients.gate.queue().open());
         }

@@ -130,7 +130,7 @@ fn has_poisoned_queue(table: &Table) -> bool {
         .iter()
         .flatten()
         .map(|listener| listener.clients.gate.queue());
-    let groups = table.groups.iter().map(|group| &group.queue.waiting);
+    let groups = table.groups.iter().map(|group| &group.queue().waiting);
     listeners.chain(groups).any(WaitQueue::is_poisoned)
 }
 

@@ -36,7 +36,7 @@ pub(super) fn find_stall<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
     let claim = placement.claim()?;
     let group = placement.group()?;
     let upstream = exchange.upstream()?;
-    let queue = &group.queue;
+    let queue = group.queue();
     // A place within the adaptive limit ends with the head of the response.
     let has_place = exchange.is_awaiting() || queue.fairness.is_limited();
     let is_hog = queue.waiting.holds_up_others(&claim);
@@ -54,7 +54,7 @@ pub(super) fn find_stall<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
     let silence = since(conns, exchange.summary().times.uploaded.max(sent_micros));
     let hangs = exchange.has_request()
         && exchange.waiting_since().is_some()
-        && silence > LOCKOUT_MAX.max(group.late_after(placement.attempts().profile()?));
+        && silence > LOCKOUT_MAX.max(group.verdicts().late_after(placement.attempts().profile()?));
     (hangs && queue.fairness.is_limited() && queue.waiting.locks_out_others(&claim))
         .then_some(Fault::UpstreamTimeout)
 }

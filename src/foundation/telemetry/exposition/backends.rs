@@ -41,10 +41,15 @@ pub(super) fn backends(
         /// or in maintenance; for a group, the sum.
         Gauge "weir_backend_up" =>
             page.known(series, MetricsWriter::sample, |facts| facts.up.map(u64::from));
+        /// 1 if the backend is ejected for some or all requests; for a group, the sum.
+        Gauge "weir_backend_ejected" => page.known(series, MetricsWriter::sample, |facts| {
+            facts.up.map(|_| u64::from(facts.breaker > 0))
+        });
     }
     if detail == BackendDetail::Backend {
         metrics! { page;
-            /// State of the backend's circuit breaker: 0 closed, 1 half-open, 2 open (ejected).
+            /// State of the backend's circuit breaker: 0 not ejected, 1 ejected for some requests,
+            /// 2 ejected for all.
             Gauge "weir_breaker_backend_state" =>
                 page.known(series, MetricsWriter::sample, |facts| {
                     facts.up.map(|_| facts.breaker.into())

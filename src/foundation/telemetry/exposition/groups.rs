@@ -11,13 +11,13 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         /// With check.selects_primary: the backends that pass the check (primary), and those that
         /// are down only because they respond to it in another way (replica).
         Gauge "weir_group_roles" => counts(page, groups, "role", |facts| &facts.roles);
-        /// Ejections of backends because of their traffic, by cause.
+        /// Ejections of backends for all requests, by cause.
         Counter "weir_backend_ejections_total" =>
             counts(page, groups, "cause", |facts| &facts.ejections);
         /// Requests whose cookie or session id names a backend that they had to leave, by reason.
         Counter "weir_group_session_moves_total" =>
             counts(page, groups, "reason", |facts| &facts.session_moves);
-        /// 1 in panic mode: too few backends are healthy, so ejected ones are used as well.
+        /// 1 in panic mode: no backend works, so ejected ones are used as well.
         Gauge "weir_group_panics" => values(page, groups, |facts| Some(facts.group.panics.into()));
         /// State of the group's circuit breaker: 0 closed, 1 half-open, 2 open.
         Gauge "weir_breaker_group_state" =>
@@ -40,8 +40,15 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         /// priority.
         Counter "weir_group_queue_rejected_total" =>
             counts(page, groups, "priority", |facts| &facts.rejected);
-        /// The adaptive limit on requests in flight on this node. While there is none, it is 0 with
-        /// requests_max = "auto", and absent otherwise.
+        /// 1 while the backends of the group fall behind, by what the adaptive limit does about it:
+        /// behind (nothing), testing, draining or limiting. Absent while they keep up.
+        Gauge "weir_group_backlog" => for facts in groups {
+            if let Some(backlog) = &facts.group.backlog {
+                page.sample_by(&group_labels(facts), "phase", backlog.phase.into(), 1);
+            }
+        };
+        /// The most requests of this node that the adaptive limit lets queue in the backends. While
+        /// there is none, it is 0 with requests_max = "auto", and absent otherwise.
         Gauge "weir_group_auto_limit" => values(page, groups, |facts| {
             Some(facts.group.auto_limit.as_ref()?.limit.map_or(0, u64::from))
         });

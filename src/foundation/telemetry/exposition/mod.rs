@@ -75,7 +75,7 @@ pub struct BackendFacts<'a> {
     /// Whether the backend can get new requests from this node: it is healthy, and neither draining
     /// nor in maintenance. `None` if it was removed.
     pub up: Option<bool>,
-    /// State of the backend's circuit breaker: 0 closed, 1 half-open, 2 open.
+    /// 0 if the backend is not ejected, 1 if it is for some requests, 2 if for all.
     pub breaker: u8,
     /// The estimate of the adaptive policy, if the policy has one for this backend.
     pub estimate: Option<EstimateFacts>,

@@ -143,6 +143,11 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
             session_moves: vec![("down", 2)],
             group: Group {
                 name: "app".to_owned(),
+                backlog: Some(weir_state::GroupBacklog {
+                    phase: weir_state::LimitPhase::Limiting,
+                    usual_micros: 50_000,
+                    delay_micros: 900_000,
+                }),
                 auto_limit: Some(weir_state::GroupAutoLimit {
                     waited_micros: None,
                     limit: Some(9),

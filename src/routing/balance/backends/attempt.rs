@@ -12,15 +12,14 @@
 //!
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
-//! 3. the group's adaptive limit, then the choice: the backend the client sticks to, else the pick
-//!    of the policy. Both pass over backends that were tried, or are unavailable or suspended.
+//! 3. the choice, within the adaptive limit: the backend the client sticks to, else the pick of
+//!    the policy. Both pass over backends that were tried, or are unavailable or ejected.
 //!    The policy also passes over full ones. A backend that has failed is tried again only if it
 //!    has the client's session, or if the group has no other;
-//! 4. if the backend is ejected: a half-open permit, or panic mode;
-//! 5. permits for the request and, without an idle connection, for a new one;
-//! 6. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
+//! 4. permits for the request and, without an idle connection, for a new one;
+//! 5. for a retry or a hedge: the retry budget, then the group's limit on concurrent retries.
 //!
-//! If another worker takes the last permit before step 4 or 5, the next backend is chosen. A retry
+//! If another worker takes the last permit before step 4, the next backend is chosen. A retry
 //! is counted and charged to the budget when it is sent, not before. Permits return when they are
 //! dropped. While an attempt is in flight, an [`AttemptGuard`] holds them and counts it.
 
@@ -33,16 +32,15 @@ use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
-use self::choice::{by_long_connections, by_policy, without_backlogs};
+use self::choice::{by_long_connections, by_policy, within_windows};
 pub use self::guard::{AbandonedWork, AttemptGuard, HeldClaim};
 pub(crate) use self::resets::Substitute;
 use self::resets::{Resets, substitute};
-use super::availability::{
-    ClientMark, ConsecutiveLimits, EjectionCause, ExchangeResult, HalfOpenProbe,
-};
-use super::judgement::{AttemptPurpose, RequestProfile, SuspensionFilter};
+use super::judgement::{AttemptPurpose, EjectionFilter, RequestProfile};
 use super::limit::{LimitReached, Permit};
-use super::policy::{AttemptedBackends, NoPick, PickRequest, PickState, TRIED_MAX, sticky_pick};
+use super::policy::{
+    AttemptedBackends, Exclusion, NoPick, PickRequest, PickState, TRIED_MAX, sticky_pick,
+};
 use super::prefix::text::MarkedText;
 use super::restart::may_accept;
 use super::retry_budget::RetryBudget;
@@ -99,24 +97,14 @@ pub struct AttemptRequest<'a> {
 impl AttemptRequest<'_> {
     /// Reports whether the request has a session at `backend`, given that this was chosen for it.
     pub(super) fn is_bound_to(&self, backend: BackendIndex) -> bool {
-        self.group.keeps_sessions()
+        self.group.sessions().are_kept()
             && (self.affinity.preferred == Some(backend)
-                || self.group.has_substitutes(&self.affinity))
-    }
-
-    /// Reports whether the request is tied to the chosen `backend`, and the adaptive limit leaves
-    /// that no room.
-    fn is_held_back_at(&self, backend: BackendIndex, has_waited: bool) -> bool {
-        let has_key = self.group.needs_key() && self.affinity.place.is_some();
-        let slot = self.group.backends[backend.index()].slot;
-        let limit = self.group.auto_limit.as_ref();
-        (has_key || self.is_bound_to(backend))
-            && limit.is_some_and(|limit| limit.holds_back_at(slot, has_waited))
+                || self.group.sessions().has_substitutes(&self.affinity))
     }
 
     /// Reports whether the request waits for the chosen `backend` if that has no permit left.
     fn waits_for(&self, backend: BackendIndex) -> bool {
-        let chosen = &self.group.backends[backend.index()];
+        let chosen = &self.group.backends()[backend.index()];
         self.is_bound_to(backend) || key_waits_for(self.group, self.affinity.place, chosen)
     }
 }
@@ -126,8 +114,6 @@ impl AttemptRequest<'_> {
 pub struct BackendPermits {
     /// The permit for a request, if requests are limited.
     pub request: Option<Permit>,
-    /// Set if the backend is ejected and this attempt tests it.
-    pub probe: HalfOpenProbe,
 }
 
 /// The permits that a connection holds until it is closed: one of its backend and one of the group,
@@ -158,7 +144,7 @@ impl Attempt {
         is_open: bool,
     ) -> Result<Attempt, Fault> {
         let connection = (!is_open)
-            .then(|| group.take_connection(&group.backends[backend.index()]))
+            .then(|| group.take_connection(&group.backends()[backend.index()]))
             .transpose();
         Ok(Attempt {
             backend,
@@ -231,7 +217,7 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
     ) -> Result<Attempt, Fault> {
-        let filter = SuspensionFilter::new(request, self.profile);
+        let filter = EjectionFilter::new(request, self.profile);
         if unlikely(self.is_long || filter.is_some() || request.group.throttles(self.profile)) {
             return self.next_filtered(request, local, filter.as_ref());
         }
@@ -245,38 +231,36 @@ impl Attempts {
         &mut self,
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
-        filter: Option<&SuspensionFilter<'_>>,
+        filter: Option<&EjectionFilter<'_>>,
     ) -> Result<Attempt, Fault> {
-        let is_throttled = request.group.throttles(self.profile);
-        let pick = if self.is_long {
+        let choose = if self.is_long {
             by_long_connections
-        } else if is_throttled {
-            without_backlogs
         } else {
             by_policy
         };
+        let throttled = self
+            .profile
+            .filter(|profile| request.group.throttles(Some(*profile)));
         let mut purpose = self.purpose();
-        // It stays as it is while the whole group is full, because no backend is picked then.
-        let mut awaited = self.more.as_ref().and_then(|more| more.awaited);
-        let has_waited = self.has_waited;
+        let mut awaited = None;
         let attempt = self.next_with(request, local, |kind, tried, local| {
-            awaited = None;
+            let mut pick = |excluded: Option<Exclusion<'_>>| {
+                let mut choose =
+                    |excluded: Option<Exclusion<'_>>| choose(request, local, tried, excluded, kind);
+                match throttled {
+                    Some(profile) => {
+                        within_windows(request, profile.class, excluded, &mut awaited, &mut choose)
+                    }
+                    None => choose(excluded),
+                }
+            };
             let is_first = kind == Kind::First;
             let (index, found) = match filter {
-                Some(filter) => filter.choose(is_first, |excluded| {
-                    pick(request, local, tried, excluded, kind)
-                })?,
-                None => (pick(request, local, tried, None, kind)?, purpose),
+                Some(filter) => filter.choose(is_first, pick)?,
+                None => (pick(None)?, purpose),
             };
             if is_first {
                 purpose = found;
-            }
-            if found == AttemptPurpose::Ordinary
-                && is_throttled
-                && request.is_held_back_at(index, has_waited)
-            {
-                awaited = Some(request.group.backends[index.index()].slot);
-                return Err(NoPick::Full);
             }
             Ok(index)
         });
@@ -328,7 +312,16 @@ impl Attempts {
         local: &mut LocalGroup,
         mut choose: impl FnMut(&AttemptedBackends) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, Fault> {
-        self.next_with(request, local, |_, tried, _| choose(tried))
+        let filter = EjectionFilter::new(request, self.profile);
+        self.next_with(request, local, |kind, tried, _| {
+            if let (Kind::First, Some(filter)) = (kind, &filter)
+                && let Some(due) = filter.draw_due_backend()
+            {
+                filter.begin_probe(due);
+                return Ok(due);
+            }
+            choose(tried)
+        })
     }
 
     #[inline(always)]
@@ -343,7 +336,7 @@ impl Attempts {
             if !std::mem::replace(&mut self.counted, true) {
                 local.budget.enter(second(request.now_micros));
             }
-            self.permit = group.breaker.admit(&group.standing, self.has_waited)?;
+            self.permit = group.breaker().admit(group.standing(), self.has_waited)?;
             self.admitted = true;
         }
         match unlikely(self.failure()) {
@@ -363,7 +356,7 @@ impl Attempts {
         pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, Fault> {
         // If no backend is in rotation, one was tried that may have returned.
-        let is_down = !request.group.backends.iter().any(Backend::is_in_rotation);
+        let is_down = !request.group.backends().iter().any(Backend::is_in_rotation);
         let was_sent = !matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout);
         let fault = match fault {
             Fault::ConnectFailed if is_down => Fault::NoBackend,
@@ -373,7 +366,7 @@ impl Attempts {
             return Err(fault);
         }
         if was_sent
-            && !request.group.retry.same_backend
+            && !request.group.retry().same_backend
             && let Some(last) = self.last
         {
             self.more.get_or_insert_default().barred.insert(last);
@@ -404,20 +397,24 @@ impl Attempts {
         request: &AttemptRequest<'_>,
         local: &mut LocalGroup,
     ) -> Option<Attempt> {
+        // Backends that are behind need no further work.
+        if request.group.throttles(self.profile) && self.purpose() != AttemptPurpose::Probe {
+            return None;
+        }
         // A request that no backend has reset is not suspected of causing a crash.
-        if self.resets() >= request.group.retry.after_reset_max.max(1) {
+        if self.resets() >= request.group.retry().after_reset_max.max(1) {
             return None;
         }
         // Another response may have cleared the backend of this session since the probe was sent.
-        if let (Some(last), Some(profile)) = (self.last, self.profile)
+        if let Some(last) = self.last
             && request.is_bound_to(last)
             && self.purpose() == AttemptPurpose::Probe
-            && !request.group.is_suspected(last, profile)
+            && !request.group.verdicts().is_ejected_for(last, self.profile)
         {
             return None;
         }
         self.exclude_last();
-        let filter = SuspensionFilter::new(request, self.profile);
+        let filter = EjectionFilter::new(request, self.profile);
         let attempt = self
             .find(request, local, Kind::Hedge, |kind, tried, local| {
                 let Some(filter) = &filter else {
@@ -429,7 +426,7 @@ impl Attempts {
                 Ok(index)
             })
             .ok()?;
-        if request.group.backends[attempt.backend.index()]
+        if request.group.backends()[attempt.backend.index()]
             .tier
             .is_backup()
             && self.purpose() != AttemptPurpose::Probe
@@ -452,11 +449,11 @@ impl Attempts {
         self.last = Some(attempt.backend);
         if let Some(more) = unlikely(self.more.as_deref_mut()) {
             if attempt.reason == SelectionReason::Hedge {
-                let backend = &group.backends[attempt.backend.index()];
+                let backend = &group.backends()[attempt.backend.index()];
                 backend.stats.for_worker(local.worker).hedges.inc();
             } else if let Some((failed, _)) = more.failure.take() {
                 more.retries = more.retries.saturating_add(1);
-                let backend = &group.backends[failed.index()];
+                let backend = &group.backends()[failed.index()];
                 backend.stats.for_worker(local.worker).retries.inc();
             } else {
                 return;
@@ -482,7 +479,7 @@ impl Attempts {
     /// Returns whether the request was reset too often to be sent again in any way.
     #[must_use]
     pub fn has_too_many_resets(&self, group: &Group) -> bool {
-        self.resets() > group.retry.after_reset_max
+        self.resets() > group.retry().after_reset_max
     }
 
     fn resets(&self) -> u32 {
@@ -528,7 +525,7 @@ impl Attempts {
     #[must_use]
     pub fn was_refused(&self, group: &Group) -> bool {
         self.failure().is_some_and(|(backend, fault)| {
-            let standing = &group.backends[backend.index()].standing;
+            let standing = &group.backends()[backend.index()].standing;
             fault == Fault::ConnectFailed && standing.refusing_since().is_some()
         })
     }
@@ -573,11 +570,11 @@ impl Attempts {
 
     /// Skips the backends that refuse connections, if another backend may accept them.
     pub fn avoid_refusing(&mut self, group: &Group) {
-        if group.is_failover() || !group.backends.iter().any(may_accept) {
+        if group.is_failover() || !group.backends().iter().any(may_accept) {
             return;
         }
         let tried = &mut self.more.get_or_insert_default().tried;
-        let backends = (0..).map(BackendIndex).zip(&group.backends);
+        let backends = (0..).map(BackendIndex).zip(group.backends());
         let refusing =
             backends.filter(|(_, backend)| backend.is_in_rotation() && !may_accept(backend));
         // A full set would permit no attempt.
@@ -599,17 +596,14 @@ impl Attempts {
             .more
             .as_ref()
             .map_or(&AttemptedBackends::NONE, |more| &more.tried);
-        if !group.keeps_sessions() || !group.follows_session(affinity) {
+        if !group.sessions().are_kept() || !group.sessions().is_followed(affinity) {
             return awaited_by_key(group, affinity.place, tried, self.profile);
         }
         let ask = PickRequest {
-            excluded: Some(&|index| {
-                self.profile
-                    .is_some_and(|profile| group.diverts_session(index, profile))
-            }),
+            excluded: Some(&|index| group.verdicts().diverts_session(index, self.profile)),
             ..PickRequest::new(tried, 0)
         };
-        let own = &group.backends[sticky_pick(group, affinity, &ask)?.index()];
+        let own = &group.backends()[sticky_pick(group, affinity, &ask)?.index()];
         let is_limited =
             own.requests_max(own.standing.word()).is_some() || group.limits_connections(own);
         is_limited.then_some(own.slot)
@@ -651,11 +645,6 @@ impl Attempts {
         kind: Kind,
         pick: impl FnMut(Kind, &AttemptedBackends, &mut LocalGroup) -> Result<BackendIndex, NoPick>,
     ) -> Result<Attempt, NoPick> {
-        if let (Some(limit), Some(profile)) = (&request.group.auto_limit, self.profile)
-            && limit.is_reached(profile.class)
-        {
-            return Err(NoPick::Full);
-        }
         let mut pick = pick;
         let tried = match unlikely(self.more.as_deref()) {
             Some(more) => &more.tried,
@@ -669,9 +658,9 @@ impl Attempts {
                 Ok(index) => index,
                 Err(why) => return Err(full_tier.map_or(why, |_| NoPick::Full)),
             };
-            let tier = || group.backends[index.index()].tier;
+            let tier = || group.backends()[index.index()].tier;
             if unlikely(full_tier)
-                .is_some_and(|full| full < tier() && !group.overflows_to_backups())
+                .is_some_and(|full| full < tier() && !group.tiers().overflows_to_backups())
             {
                 return Err(NoPick::Full);
             }
@@ -700,10 +689,18 @@ impl Attempts {
         // Without the probe, another backend would have got the request anyway.
         let is_free = self.purpose() == AttemptPurpose::Probe && self.retries() == 0;
         let permit = &mut self.more.get_or_insert_default().permit;
-        let permitted = (is_free || local.budget.has_left(second, group.retry_allowance))
-            && (permit.is_some() || group.breaker.take_retry().map(|new| *permit = new).is_ok());
+        let permitted = (is_free
+            || local
+                .budget
+                .has_left(second, group.attempts().retry_allowance))
+            && (permit.is_some()
+                || group
+                    .breaker()
+                    .take_retry()
+                    .map(|new| *permit = new)
+                    .is_ok());
         if !permitted {
-            let stats = &group.backends[backend.index()].stats;
+            let stats = &group.backends()[backend.index()].stats;
             stats.for_worker(local.worker).retries_rejected.inc();
         }
         permitted
@@ -718,8 +715,8 @@ impl Attempts {
         };
         let must_stay = group.is_failover()
             || request.is_bound_to(failed) && self.purpose() == AttemptPurpose::Ordinary;
-        let mut backends = group.backends.iter().enumerate();
-        group.retry.same_backend
+        let mut backends = group.backends().iter().enumerate();
+        group.retry().same_backend
             && !matches!(fault, Fault::ConnectFailed | Fault::ConnectTimeout)
             && (must_stay
                 || !backends.any(|(at, backend)| at != failed.index() && may_accept(backend)))
@@ -752,15 +749,10 @@ fn second(micros: u64) -> u64 {
 #[inline(always)]
 fn admit(request: &AttemptRequest<'_>, index: BackendIndex, kind: Kind) -> Result<Attempt, NoPick> {
     let group = request.group;
-    let backend = &group.backends[index.index()];
-    let probe = if unlikely(backend.standing.word().is_ejected()) {
-        enter_ejected(group, backend, kind)?
-    } else {
-        HalfOpenProbe::default()
-    };
+    let backend = &group.backends()[index.index()];
     // A retry does not use an idle connection, because that may be dead. With HTTP/2 it does,
     // because most retries would otherwise open a connection each.
-    let may_reuse = kind != Kind::Retry || group.http2.is_some();
+    let may_reuse = kind != Kind::Retry || group.transport().http2.is_some();
     let pooled = may_reuse && (request.has_idle)(backend.slot);
     let connection = if pooled {
         None
@@ -769,17 +761,14 @@ fn admit(request: &AttemptRequest<'_>, index: BackendIndex, kind: Kind) -> Resul
     };
     let permits = BackendPermits {
         request: backend.take_request()?,
-        probe,
     };
     let reason = if kind == Kind::Hedge {
         SelectionReason::Hedge
-    } else if permits.probe.is_some() {
-        SelectionReason::HalfOpenProbe
     } else if request.affinity.preferred == Some(index) {
         SelectionReason::Sticky
     } else if kind == Kind::Retry {
         SelectionReason::Retry
-    } else if group.has_substitutes(&request.affinity) {
+    } else if group.sessions().has_substitutes(&request.affinity) {
         SelectionReason::Sticky
     } else if group.needs_key() {
         SelectionReason::Key
@@ -794,22 +783,6 @@ fn admit(request: &AttemptRequest<'_>, index: BackendIndex, kind: Kind) -> Resul
     })
 }
 
-/// Admits an attempt at an ejected backend as a half-open probe or in panic mode. A half-open
-/// permit is used in panic mode too: only the results of probes readmit a backend, so without them
-/// a panic in which all backends are half-open would never end.
-#[cold]
-fn enter_ejected(group: &Group, backend: &Backend, kind: Kind) -> Result<HalfOpenProbe, NoPick> {
-    let probe = match kind {
-        Kind::First | Kind::Retry => backend.standing.take_half_open_permit(),
-        Kind::Hedge => HalfOpenProbe::default(),
-    };
-    if probe.is_some() || group.is_usable(backend.standing.word()) {
-        Ok(probe)
-    } else {
-        Err(NoPick::Nobody)
-    }
-}
-
 impl From<LimitReached> for NoPick {
     fn from(_: LimitReached) -> NoPick {
         NoPick::Full
@@ -820,71 +793,9 @@ impl From<LimitReached> for NoPick {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HealthReport {
     /// The backend failed too often in a row, and this worker has ejected it.
-    Ejected {
-        backend: BackendSlot,
-        cause: EjectionCause,
-    },
+    Ejected(BackendSlot),
     /// Requests have failed since the last report.
     Failed(FailedRequests),
-    /// A half-open probe of an ejected backend ended.
-    Probed { backend: BackendSlot, passed: bool },
-}
-
-impl Group {
-    /// Takes the permits for a new connection to `backend`.
-    ///
-    /// # Errors
-    /// If the connection limit of the backend or the group is reached.
-    pub fn take_connection(&self, backend: &Backend) -> Result<ConnectionPermits, LimitReached> {
-        // The permit of the group is taken first, because only the limit of the backend was checked
-        // before. In the other order, a full group would return the permit of the backend, and each
-        // returned permit wakes a waiting request.
-        let for_group = self.breaker.take_connection()?;
-        Ok([backend.limits.take_connection()?, for_group])
-    }
-
-    /// Records the result of an attempt by `worker`, and ends the half-open probe if the attempt
-    /// was one. If it failed, `client` returns the client that saw it. There is at most one report:
-    /// a backend that is being probed is ejected already, so the same result cannot eject it.
-    #[inline(always)]
-    pub fn record_result(
-        &self,
-        index: BackendIndex,
-        worker: WorkerId,
-        result: ExchangeResult,
-        client: impl FnOnce() -> ClientMark,
-        probe: &mut HalfOpenProbe,
-    ) -> Option<HealthReport> {
-        let cause = self.conclude(index, worker, result, client);
-        let backend = &self.backends[index.index()];
-        if unlikely(probe.is_some()) {
-            return self.end_probe(backend, probe, result.is_success());
-        }
-        unlikely(cause).map(|cause| HealthReport::Ejected {
-            backend: backend.slot,
-            cause,
-        })
-    }
-
-    /// Ends a half-open probe. Its failure counts once enough clients have seen one: otherwise a
-    /// client that asks for a URL that always fails could keep the backend ejected. The failure of
-    /// an early probe always counts, because it does not prolong the ejection.
-    #[cold]
-    fn end_probe(
-        &self,
-        backend: &Backend,
-        probe: &mut HalfOpenProbe,
-        passed: bool,
-    ) -> Option<HealthReport> {
-        let limits = ConsecutiveLimits::from(&*self.outlier);
-        let counts = passed
-            || !backend.standing.is_half_open()
-            || backend.standing.failures_in_row(&limits) > 0;
-        (counts && probe.spend()).then_some(HealthReport::Probed {
-            backend: backend.slot,
-            passed,
-        })
-    }
 }
 
 #[cfg(test)]

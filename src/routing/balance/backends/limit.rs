@@ -19,7 +19,6 @@ use weir_config::Queue;
 
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::backends::queue::claim::Fairness;
-use crate::table::{Backend, Group};
 
 /// The kind of use that is limited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -219,7 +218,7 @@ impl LimitCounter {
 
     /// Returns whether there are more connections than this node's part of the limit.
     #[must_use]
-    fn exceeds_part(&self) -> bool {
+    pub(crate) fn exceeds_part(&self) -> bool {
         let (taken, part) = self.permits[Limited::Connections as usize].parts();
         taken > part
     }
@@ -392,57 +391,6 @@ impl QueueLimit {
     #[must_use]
     pub fn waiting(&self) -> u32 {
         self.waiting.len()
-    }
-}
-
-impl Group {
-    /// Reports whether this node has more connections than its part of a shared limit, so that
-    /// another node needs them.
-    #[must_use]
-    pub fn owes_connections(&self, backend: &Backend) -> bool {
-        backend.limits.gate.exceeds_part() || self.breaker.gate.exceeds_part()
-    }
-
-    /// Returns whether new requests need a claim. Without a configured limit they need one only
-    /// under the adaptive limit, or while others wait: for a reported capacity, or for a restart.
-    #[inline]
-    #[must_use]
-    pub fn needs_claims(&self) -> bool {
-        self.queue.fairness.is_limited()
-            || self.queue.waiting.is_contended()
-            || !self.throttled_classes().is_empty()
-    }
-
-    /// Returns the most requests that this process can have in flight in the group, by its limits
-    /// of requests and connections and those of its backends. Returns `None` if there is no limit.
-    #[must_use]
-    pub fn requests_limit(&self) -> Option<u32> {
-        let streams = self.http2.map_or(1, |http2| http2.concurrent_streams_max);
-        let limit = |gate: &LimitCounter, requests: Option<u32>, connections: Option<u32>| {
-            let part = |what, max: Option<u32>| max.unwrap_or(u32::MAX).min(gate.part(what));
-            let carried = part(Limited::Connections, connections).saturating_mul(streams);
-            part(Limited::Requests, requests).min(carried)
-        };
-        let of_backends = self
-            .backends_in_use()
-            .map(|backend| {
-                let requests = backend.requests_max(backend.standing.word());
-                limit(
-                    &backend.limits.gate,
-                    requests,
-                    backend.limits.connections_max,
-                )
-            })
-            .reduce(u32::saturating_add)?;
-        let breaker = &self.breaker;
-        let of_breaker = limit(
-            &breaker.gate,
-            breaker.requests_max(),
-            breaker.connections_max(),
-        );
-        let automatic = self.auto_limit.as_ref().and_then(|limit| limit.active());
-        let for_group = of_breaker.min(automatic.map_or(u32::MAX, |limit| limit.size));
-        Some(of_backends.min(for_group)).filter(|limit| *limit < u32::MAX)
     }
 }
 

@@ -107,14 +107,6 @@ pub struct HeldConnection<'c> {
     pub long_since: u64,
 }
 
-impl Group {
-    #[inline]
-    #[must_use]
-    pub fn rebalances(&self) -> bool {
-        self.config.rebalance.is_some()
-    }
-}
-
 /// Reports whether a backend is up, ready and not failing. The others neither give nor receive
 /// connections.
 fn serves(backend: &Backend) -> bool {
@@ -129,7 +121,7 @@ impl ConnectionRebalancer {
         let has_changed = self.follow_backends(group, now);
         let is_ramping = |backend: &Backend| backend.standing.word().ramp() < RAMP_FULL;
         let is_calm = !is_overloaded
-            && group.queue.waiting.is_empty()
+            && group.queue().waiting.is_empty()
             && now >= self.settled_at
             && !serving(group).any(is_ramping);
         if has_changed || !is_calm {
@@ -140,12 +132,12 @@ impl ConnectionRebalancer {
         if !is_calm {
             return false;
         }
-        let Some(length) = group.config.rebalance else {
+        let Some(length) = group.config().rebalance else {
             return false;
         };
         let is_new = self.calm_since.is_none();
         self.calm_since.get_or_insert(now);
-        if group.policy.kind().needs_key() {
+        if group.policy().kind().needs_key() {
             return is_new;
         }
         self.follow_round(group, length, now);
@@ -160,7 +152,7 @@ impl ConnectionRebalancer {
     /// Returns the time at which a connection has to go, if it is at the wrong backend.
     #[must_use]
     pub fn closing_time(&self, group: &Group, held: &HeldConnection<'_>, now: u64) -> Option<u64> {
-        if !group.policy.kind().needs_key() {
+        if !group.policy().kind().needs_key() {
             return self.round.as_ref()?.closing_time(held);
         }
         let earliest = self.calm_since?.max(now.saturating_sub(PHASE_SLACK));
@@ -168,11 +160,11 @@ impl ConnectionRebalancer {
         if !serves(held.backend) {
             return None;
         }
-        let home = &group.backends[pick_by_key(group, key, now)?.index()];
+        let home = &group.backends()[pick_by_key(group, key, now)?.index()];
         if home.slot == held.backend.slot || !serves(home) {
             return None;
         }
-        let window = ClosingWindow::new(earliest.max(held.long_since), group.config.rebalance?);
+        let window = ClosingWindow::new(earliest.max(held.long_since), group.config().rebalance?);
         // The key is hashed again, because a ring gives each backend whole ranges of keys.
         Some(window.closing_phase(hash_key(0, &key.to_le_bytes())))
     }
@@ -289,7 +281,7 @@ impl RoundTotals {
             received: 0,
             moved: 0,
         };
-        for backend in &group.backends {
+        for backend in group.backends() {
             if receivers.contains(&backend.slot) {
                 totals.received += u64::from(backend.long_connections());
             } else {
@@ -314,7 +306,7 @@ pub fn excess(group: &Group, count_of: impl Fn(&Backend) -> u64) -> u64 {
 }
 
 fn serving(group: &Group) -> impl Iterator<Item = &Backend> + Clone {
-    group.backends.iter().filter(|backend| serves(backend))
+    group.backends().iter().filter(|backend| serves(backend))
 }
 
 /// Divides the connections of the backends that serve by their weights. Returns nothing while only
@@ -337,14 +329,14 @@ fn shares(group: &Group, count_of: impl Fn(&Backend) -> u64) -> Vec<(&Backend, B
         if weight_of(backend) == 0 {
             of_backups += count;
         } else {
-            let zone = zones.entry(group.has_zones().then(|| backend.zone()));
+            let zone = zones.entry(group.policy().has_zones().then(|| backend.zone()));
             let (total, weight) = zone.or_default();
             *total += count;
             *weight += weight_of(backend);
         }
     }
     let shares = counts.into_iter().map(|(backend, count)| {
-        let zone = zones.get(&group.has_zones().then(|| backend.zone()));
+        let zone = zones.get(&group.policy().has_zones().then(|| backend.zone()));
         let share = zone.map_or(0, |(total, weight)| {
             ((total + of_backups * weight / weights) * weight_of(backend)).div_ceil(*weight)
         });

@@ -40,8 +40,8 @@ impl RestartPhase {
     #[must_use]
     pub fn for_group(group: &Group, unix_micros: u64) -> RestartPhase {
         let mut latest = None;
-        for backend in &group.backends {
-            if group.is_inactive(backend) {
+        for backend in group.backends() {
+            if group.tiers().is_inactive(backend) {
                 continue;
             }
             if may_accept(backend) {
@@ -54,7 +54,9 @@ impl RestartPhase {
         let lasted = latest.map(|since| Duration::from_micros(unix_micros.saturating_sub(since)));
         match lasted {
             None => RestartPhase::Normal,
-            Some(lasted) if lasted < group.queue.limits.restart_timeout => RestartPhase::Restarting,
+            Some(lasted) if lasted < group.queue().limits.restart_timeout => {
+                RestartPhase::Restarting
+            }
             Some(_) => RestartPhase::Outage,
         }
     }
@@ -75,7 +77,7 @@ pub fn hold_time(
     reset_by: Option<BackendIndex>,
     unix_micros: u64,
 ) -> Option<Duration> {
-    let standing = &group.backends[backend.index()].standing;
+    let standing = &group.backends()[backend.index()].standing;
     if reset_by.is_none() && standing.refusing_since().is_none() {
         None
     } else if reset_by == Some(backend) || standing.is_closing(unix_micros) {
@@ -89,7 +91,7 @@ pub fn hold_time(
 /// requests are called.
 #[inline]
 pub fn accepted(group: &Group, backend: BackendIndex) {
-    if group.backends[backend.index()].standing.end_refusing() {
-        group.queue.waiting.open();
+    if group.backends()[backend.index()].standing.end_refusing() {
+        group.queue().waiting.open();
     }
 }

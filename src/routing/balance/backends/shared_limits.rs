@@ -28,24 +28,25 @@ pub const SLOTS_MOVE_WITHIN: Duration = Duration::from_secs(1);
 #[cold]
 #[must_use]
 pub fn room(group: &Group) -> Option<u32> {
-    if group.standing.awaits_checks() {
+    if group.standing().awaits_checks() {
         return Some(u32::MAX);
     }
-    let gates = group.backends.iter().map(|backend| &backend.limits.gate);
+    let gates = group.backends().iter().map(|backend| &backend.limits.gate);
     let is_shared = gates
-        .chain([&group.breaker.gate])
+        .chain([&group.breaker().gate])
         .any(|gate| gate.is_shared(Limited::Requests) || gate.is_shared(Limited::Connections));
     if !is_shared {
         return None;
     }
     let streams = streams(group);
     let of_breaker = HardLimits {
-        gate: &group.breaker.gate,
-        load: &group.load,
-        requests_max: group.breaker.requests_max(),
-        connections_max: group.breaker.connections_max(),
+        gate: &group.breaker().gate,
+        load: group.load(),
+        requests_max: group.breaker().requests_max(),
+        connections_max: group.breaker().connections_max(),
     };
     let of_backends = group
+        .tiers()
         .backends_in_use()
         .map(|backend| HardLimits::for_backend(backend).room(streams))
         .fold(0, u32::saturating_add);
@@ -77,17 +78,20 @@ pub(super) fn awaited_by_key(
     }
     let ask = PickRequest {
         key,
-        excluded: Some(&|index| profile.is_some_and(|profile| group.is_suspected(index, profile))),
+        excluded: Some(&|index| group.verdicts().is_ejected_for(index, profile)),
         ..PickRequest::new(tried, 0)
     };
     let index = pick(group, &mut PickState::default(), &ask).ok()?;
-    let backend = &group.backends[index.index()];
+    let backend = &group.backends()[index.index()];
     key_waits_for(group, key, backend).then_some(backend.slot)
 }
 
 /// Returns the number of requests that one connection can carry.
 fn streams(group: &Group) -> u32 {
-    group.http2.map_or(1, |http2| http2.concurrent_streams_max)
+    group
+        .transport()
+        .http2
+        .map_or(1, |http2| http2.concurrent_streams_max)
 }
 
 /// The limits of a backend or of a circuit breaker.

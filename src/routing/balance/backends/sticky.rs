@@ -44,7 +44,7 @@ use weir_config::{SameSite, Secret, StickyConfig, original_name};
 use weir_hashing::{HashAlgorithm, MemberPlacement, PlacementCache, hash_key};
 
 pub use self::marks::{SessionGroups, SessionMarks};
-pub use self::moves::{SessionMove, SessionMoves};
+pub use self::moves::{SessionMove, SessionMoves, StickySessions};
 use crate::backends::attempt::Affinity;
 use crate::backends::policy::hashed::placement_members;
 use crate::route::shard::key::{RequestView, split_at_equals};
@@ -265,8 +265,8 @@ impl Sticky {
 fn is_cookie_needed(table: &Table, name: &str, renamed_to: &str) -> bool {
     table
         .whole_groups()
-        .filter(|other| original_name(&other.name) == name)
-        .filter_map(|other| other.sticky.as_ref())
+        .filter(|other| original_name(other.name()) == name)
+        .filter_map(|other| other.placement().sticky.as_ref())
         .any(|other| table.trial.is_none() || !other.has_previous_name(renamed_to))
 }
 
@@ -361,7 +361,7 @@ const NAME_LETTERS: usize = KEY_BYTES * 4 / 3;
 /// Returns the backend that a request prefers, and the hash that places it.
 #[must_use]
 pub fn affinity<R: RequestView>(group: &Group, request: &R) -> Affinity {
-    let session = match &group.sticky {
+    let session = match &group.placement().sticky {
         Some(Sticky::Source(_)) => return affinity_of_client(group, request.client()),
         Some(Sticky::Cookie(cookie)) => Affinity {
             preferred: cookie.preferred(request),
@@ -372,7 +372,7 @@ pub fn affinity<R: RequestView>(group: &Group, request: &R) -> Affinity {
     };
     let key = group
         .needs_key()
-        .then(|| group.place_of_request(request))
+        .then(|| group.placement().place_of_request(request))
         .flatten();
     Affinity {
         place: key.or(session.place),
@@ -384,13 +384,13 @@ pub fn affinity<R: RequestView>(group: &Group, request: &R) -> Affinity {
 /// to decide.
 #[must_use]
 pub fn affinity_of_client(group: &Group, client: Option<IpAddr>) -> Affinity {
-    let placement = match &group.sticky {
+    let placement = match &group.placement().sticky {
         Some(Sticky::Source(placement)) => Some(placement),
         _ => None,
     };
     let is_used = placement.is_some() || group.needs_key();
     let place = if is_used {
-        client.map(|client| group.place_of_client(client))
+        client.map(|client| group.placement().place_of_client(client))
     } else {
         None
     };
@@ -654,13 +654,16 @@ mod tests {
 
     #[test]
     fn an_address_keeps_its_backend_when_another_leaves() {
-        let group = |backends: Vec<Backend>| Group {
-            sticky: Some(Sticky::by_source(&backends, &mut PlacementCache::default())),
-            backends,
-            ..even(PolicyKind::RoundRobin, 1)
+        let group = |backends: Vec<Backend>| {
+            let mut group = even(PolicyKind::RoundRobin, 1);
+            let parts = group.parts_mut();
+            parts.placement.sticky =
+                Some(Sticky::by_source(&backends, &mut PlacementCache::default()));
+            parts.backends = backends;
+            group
         };
-        let ten = group(even(PolicyKind::RoundRobin, 10).backends);
-        let nine = group(ten.backends[..9].iter().rev().cloned().collect());
+        let ten = group(even(PolicyKind::RoundRobin, 10).backends().to_vec());
+        let nine = group(ten.backends()[..9].iter().rev().cloned().collect());
         let find = |group: &Group, client| affinity_of_client(group, Some(client)).preferred;
         let mut moved = 0;
         for last in 0..=255_u8 {

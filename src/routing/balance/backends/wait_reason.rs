@@ -25,7 +25,7 @@ pub fn find(
     profile: Option<RequestProfile>,
     awaited: Option<BackendSlot>,
 ) -> WaitReason {
-    if group.standing.awaits_checks() {
+    if group.standing().awaits_checks() {
         return WaitReason::FirstChecks;
     }
     if group.throttles(profile) {
@@ -33,15 +33,15 @@ pub fn find(
     }
     let at_backends = match awaited {
         Some(slot) => {
-            let own = group.backends.iter().find(|backend| backend.slot == slot);
+            let own = group.backends().iter().find(|backend| backend.slot == slot);
             own.map(FreeSlots::at_backend)
         }
         None => {
-            let each = group.backends_in_use().map(FreeSlots::at_backend);
+            let each = group.tiers().backends_in_use().map(FreeSlots::at_backend);
             each.max_by_key(|free| free.count)
         }
     };
-    let breaker = &group.breaker;
+    let breaker = group.breaker();
     FreeSlots::new(&breaker.gate, Limited::Requests, breaker.requests_max())
         .or_fewer(at_backends.unwrap_or(FreeSlots::UNLIMITED))
         .or_fewer(FreeSlots::new(

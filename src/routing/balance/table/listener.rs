@@ -255,7 +255,7 @@ impl Listener {
         if !unlikely(site.path_guard != PathGuard::Off) {
             return false;
         }
-        let levels = [&site.rules, &self.route(at).rules, &group.rules];
+        let levels = [&site.rules, &self.route(at).rules, &group.transport().rules];
         let changes = levels
             .into_iter()
             .filter_map(|rules| rules.as_ref()?.request.path());

@@ -57,7 +57,7 @@ fn targets(table: &Table) -> BTreeMap<RoutePlace, Target> {
 fn target(table: &Table, destination: Destination) -> Target {
     match destination {
         Destination::Group(index) => Target::Group {
-            group: table.group(index).name.to_string(),
+            group: table.group(index).name().to_string(),
             require: required_labels(table.group(index)),
         },
         Destination::Local => Target::Local { local: true },

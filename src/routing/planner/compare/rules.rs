@@ -175,7 +175,9 @@ fn is_secret(side: Side<'_>, key: &[u8]) -> bool {
 fn place(side: Side<'_>, key: &[u8]) -> Option<Arc<str>> {
     let (table, rule) = side?;
     match rule.decide_by(Extracted::Key(key), |_: GroupIndex| 0) {
-        ShardDecision::To(ShardTarget::Group(group)) => Some(Arc::clone(&table.group(group).name)),
+        ShardDecision::To(ShardTarget::Group(group)) => {
+            Some(Arc::clone(table.group(group).shared_name()))
+        }
         ShardDecision::To(ShardTarget::Rule(rule)) => {
             Some(format!("shard rule {}", table.shard(rule).name).into())
         }

@@ -14,12 +14,14 @@ use weir_balance::backends::retry_budget::RetryAllowance;
 use weir_balance::backends::sticky::SessionGroups;
 use weir_balance::route::shard::key::KeySource;
 use weir_balance::rules::MessageRules;
-use weir_balance::table::{Backend, BackendChecks, BackendWithdrawal, FixedLimits, Group, Tier};
+use weir_balance::table::{
+    AttemptRules, Backend, BackendChecks, BackendWithdrawal, FixedLimits, Group, GroupCapacity,
+    GroupJudgement, GroupParts, GroupPlacement, GroupTransport, Tier,
+};
 use weir_base::id::GroupSlot;
 use weir_config::{
     BACKENDS_MAX, BackendAddress, BackendConfig, Capacity, Config, GroupConfig, GroupRef,
-    HostAddress, ObjectList, OwnInterfaces, RequestsMax, Switch, TableSpace, is_trial_name,
-    original_name,
+    HostAddress, ObjectList, OwnInterfaces, Switch, TableSpace, is_trial_name, original_name,
 };
 use weir_hashing::hash_key;
 
@@ -195,7 +197,7 @@ impl CompiledGroups {
         if are_all_outdated || have_names_changed || has_moved.whole || has_moved.subsets {
             let previous = &self.resolved;
             self.list.outdate(outdated, |at, group, compiled| {
-                let required = compiled.subsets.iter().map(|subset| &subset.required);
+                let required = compiled.subsets.iter().map(|subset| subset.required());
                 are_all_outdated
                     || !subsets.subset_labels(GroupRef(at)).eq(required)
                     || have_names_changed
@@ -264,7 +266,7 @@ impl CompiledGroups {
             let previous = self.table.vacate(position);
             if let Some(group) = self.list.get(position) {
                 self.has_other_replacements |= previous.is_some_and(|previous| {
-                    previous.config.request.replace_path.is_some() != group.replaces_path
+                    previous.config().request.replace_path.is_some() != group.replaces_path
                 });
                 self.table.put(position, Arc::clone(&group.whole));
             }
@@ -277,7 +279,7 @@ impl CompiledGroups {
         for at in with_subsets {
             let group = self.list.get(at.0);
             for subset in group.iter().flat_map(|group| group.subsets.iter()) {
-                let index = subsets.group_index(at, &subset.required);
+                let index = subsets.group_index(at, subset.required());
                 self.table.put(index.index(), Arc::clone(subset));
             }
         }
@@ -306,7 +308,7 @@ impl CompiledGroups {
         for (at, group) in special.filter_map(|at| Some((*at, self.list.get(*at)?))) {
             all.warnings.extend(group.warnings.iter().cloned());
             all.replace_paths |= group.replaces_path;
-            let names = group.whole.config.request.certificate_headers();
+            let names = group.whole.config().request.certificate_headers();
             all.certificate_headers
                 .extend(names.map(|name| (GroupRef(at), Arc::clone(name))));
             if group.whole.session_marks().is_some() {
@@ -316,7 +318,7 @@ impl CompiledGroups {
             all.are_cut |= group.is_cut;
         }
         // Positions depend on the changes that a node has seen, but all nodes must choose alike.
-        with_marks.sort_unstable_by_key(|group| &group.name);
+        with_marks.sort_unstable_by_key(|group| group.name());
         for group in with_marks {
             all.session_groups.insert(group);
         }
@@ -334,7 +336,7 @@ impl CompiledGroup {
             && self.whole.session_marks().is_none()
             && self
                 .whole
-                .config
+                .config()
                 .request
                 .certificate_headers()
                 .next()
@@ -425,7 +427,7 @@ fn follow_renames(outdated: &OutdatedGroups, context: &mut PlanContext<'_>) {
     let mut removed: Vec<_> = outdated.removed.iter().collect();
     removed.retain(|previous| !is_trial_name(&previous.config.name));
     // Groups that share all backends are paired in the order in which they were added.
-    removed.sort_by_key(|previous| previous.compiled.whole.slot);
+    removed.sort_by_key(|previous| previous.compiled.whole.slot());
     let configs: Vec<_> = removed.iter().map(|previous| &previous.config).collect();
     let mut added = outdated.added(&context.config.groups);
     added.retain(|group| !is_trial_name(&group.name));
@@ -487,58 +489,61 @@ fn plan_group(
             group: Arc::clone(&group.name),
         });
     }
-    let is_adaptive = group.requests_max == Some(RequestsMax::Auto);
-    let auto_limit = is_adaptive.then_some(state.auto_limit);
-    let whole = Group {
+    let whole = GroupParts {
         slot,
         config: Arc::clone(&context.config.groups[members.at.0]),
         name: Arc::clone(&group.name),
         required,
         policy,
-        hash_on: group.hash_on.as_ref().map(routes::compile_key_source),
-        prefixes,
-        sticky: affinity::sticky(group, &[], &backends, context.resolved, registry),
-        queue: QueueLimit {
-            limits: group.queue.clone(),
-            fairness: compile_fairness(group, &backends, &registry.client_limits),
-            waiting: state.waiting,
+        placement: GroupPlacement {
+            key_seed: hash_key(hash_seed, format!("group/{}", group.hash_name).as_bytes()),
+            hash_on: group.hash_on.as_ref().map(routes::compile_key_source),
+            prefixes,
+            sticky: affinity::sticky(group, &[], &backends, context.resolved, registry),
         },
-        outlier: policies::compile_outlier(group),
-        retry: Arc::clone(&group.retry),
-        retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
-        hedge: group.hedge,
-        breaker: CircuitBreaker {
-            queues_above: group.fixed_requests_max(),
-            limits: group.breaker.clone(),
-            gate: state.gate,
-            overflows: state.overflows,
+        capacity: GroupCapacity {
+            queue: QueueLimit {
+                limits: group.queue.clone(),
+                fairness: compile_fairness(group, &backends, &registry.client_limits),
+                waiting: state.waiting,
+            },
+            breaker: CircuitBreaker {
+                queues_above: group.fixed_requests_max(),
+                limits: group.breaker.clone(),
+                gate: state.gate,
+                overflows: state.overflows,
+            },
+            auto_limit: state.auto_limit,
         },
-        auto_limit,
-        standing: state.standing,
+        judgement: GroupJudgement {
+            norm: state.norm,
+            history: state.history,
+            outlier: policies::compile_outlier(group),
+        },
+        transport: GroupTransport {
+            connection: registry.share_connection_settings(ConnectionSettings::for_group(group)),
+            http2: group.http2_limits(),
+            proxy_protocol: group.proxy_protocol,
+            rules: MessageRules::new(&group.request, &group.response),
+            idle_connections_max: group.idle_connections_max,
+            reuse: group.reuse,
+            on_down: group.on_down,
+            legacy_responses: group.legacy_responses,
+            head_bytes_max: group.limits.head_bytes.size(),
+        },
+        attempts: AttemptRules {
+            timeouts: *group.timeouts,
+            retries_max: group.retries,
+            retry: Arc::clone(&group.retry),
+            retry_allowance: RetryAllowance::for_worker(&group.retry, registry.workers()),
+            hedge: group.hedge,
+        },
         backends,
-        connection: registry.share_connection_settings(ConnectionSettings::for_group(group)),
-        http2: group.http2_limits(),
-        proxy_protocol: group.proxy_protocol,
-        rules: MessageRules::new(&group.request, &group.response),
         load: state.load,
-        norm: state.norm,
-        history: state.history,
-        key_seed: hash_key(hash_seed, format!("group/{}", group.hash_name).as_bytes()),
-        timeouts: *group.timeouts,
-        retries_max: group.retries,
-        idle_connections_max: group.idle_connections_max,
-        reuse: group.reuse,
-        on_down: group.on_down,
-        legacy_responses: group.legacy_responses,
-        head_bytes_max: group.limits.head_bytes.size(),
+        standing: state.standing,
     };
-    let (whole, subsets) = subsets::with_subsets(
-        group,
-        whole,
-        subsets.subset_labels(members.at),
-        context.resolved,
-        registry,
-    );
+    let labels = subsets.subset_labels(members.at);
+    let (whole, subsets) = subsets::with_subsets(group, whole, labels, context.resolved, registry);
     CompiledGroup {
         whole,
         subsets,

@@ -19,7 +19,7 @@ use std::iter;
 use std::sync::Arc;
 
 use weir_balance::backends::load::BackendLoad;
-use weir_balance::table::{Backend, Group};
+use weir_balance::table::{Backend, Group, GroupJudgement, GroupParts, GroupPlacement};
 use weir_base::id::GroupIndex;
 use weir_config::{Config, GroupConfig, GroupRef, LabelIndex, RequiredLabels};
 
@@ -117,14 +117,14 @@ impl GroupSubsets {
 /// Adds subsets with these labels to a group.
 pub(super) fn with_subsets<'s>(
     config: &GroupConfig,
-    mut whole: Group,
+    mut whole: GroupParts,
     labels: impl Iterator<Item = &'s Arc<[Arc<str>]>> + Clone,
     resolved: &Resolved,
     registry: &mut Registry,
 ) -> (Arc<Group>, Arc<[Arc<Group>]>) {
     let backends = whole.backends.iter().map(|backend| &backend.labels[..]);
     let index = LabelIndex::new(labels.clone().map(|labels| &**labels), backends);
-    let mut subsets: Vec<Group> = labels
+    let mut subsets: Vec<GroupParts> = labels
         .map(|labels| {
             compile_subset(
                 config,
@@ -139,8 +139,8 @@ pub(super) fn with_subsets<'s>(
     if !subsets.is_empty() {
         share_loads(&mut whole, &mut subsets);
     }
-    let subsets = subsets.into_iter().map(Arc::new).collect();
-    (Arc::new(whole), subsets)
+    let subsets = subsets.into_iter().map(Group::new).map(Arc::new).collect();
+    (Arc::new(Group::new(whole)), subsets)
 }
 
 fn compile_subset(
@@ -149,56 +149,47 @@ fn compile_subset(
     members: &[usize],
     resolved: &Resolved,
     registry: &mut Registry,
-    whole: &Group,
-) -> Group {
+    whole: &GroupParts,
+) -> GroupParts {
     let prefixes = whole
+        .placement
         .prefixes
         .as_ref()
         .map(|prefixes| Arc::new(prefixes.subset(members)));
     let members = members.iter().map(|position| &whole.backends[*position]);
     let backends: Vec<Backend> = members.cloned().collect();
     let (slot, state) = registry.claim_group(&whole.name, required);
-    Group {
+    GroupParts {
         slot,
         config: Arc::clone(&whole.config),
         name: Arc::clone(&whole.name),
         required: Arc::clone(required),
         policy: policies::compile(config, &backends, registry),
-        hash_on: whole.hash_on.clone(),
-        prefixes,
-        sticky: affinity::sticky(config, required, &backends, resolved, registry),
-        queue: whole.queue.clone(),
-        outlier: Arc::clone(&whole.outlier),
-        retry: Arc::clone(&whole.retry),
-        retry_allowance: whole.retry_allowance,
-        hedge: whole.hedge,
-        breaker: whole.breaker.clone(),
-        auto_limit: whole.auto_limit.clone(),
+        placement: GroupPlacement {
+            key_seed: whole.placement.key_seed,
+            hash_on: whole.placement.hash_on.clone(),
+            prefixes,
+            sticky: affinity::sticky(config, required, &backends, resolved, registry),
+        },
+        capacity: whole.capacity.clone(),
+        judgement: GroupJudgement {
+            norm: state.norm,
+            history: whole.judgement.history.clone(),
+            outlier: Arc::clone(&whole.judgement.outlier),
+        },
+        transport: whole.transport.clone(),
+        attempts: whole.attempts.clone(),
+        backends,
+        load: state.load,
         // Ejections and panic mode apply to the whole group: a subset must not eject further
         // backends.
         standing: whole.standing.clone(),
-        backends,
-        load: state.load,
-        norm: state.norm,
-        history: whole.history.clone(),
-        connection: Arc::clone(&whole.connection),
-        http2: whole.http2,
-        proxy_protocol: whole.proxy_protocol,
-        rules: whole.rules.clone(),
-        key_seed: whole.key_seed,
-        timeouts: whole.timeouts,
-        retries_max: whole.retries_max,
-        idle_connections_max: whole.idle_connections_max,
-        reuse: whole.reuse,
-        on_down: whole.on_down,
-        legacy_responses: whole.legacy_responses,
-        head_bytes_max: whole.head_bytes_max,
     }
 }
 
 /// Gives each backend the loads of the other groups that contain it: the configured group and its
 /// subsets. A backend's slot never belongs to two configured groups.
-fn share_loads(whole: &mut Group, subsets: &mut [Group]) {
+fn share_loads(whole: &mut GroupParts, subsets: &mut [GroupParts]) {
     let mut holders: BTreeMap<u32, Vec<(usize, BackendLoad)>> = BTreeMap::new();
     for (at, group) in iter::once(&*whole).chain(&*subsets).enumerate() {
         for backend in &group.backends {

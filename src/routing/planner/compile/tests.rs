@@ -77,12 +77,12 @@ fn an_unchanged_configuration_keeps_slots_counters_and_sockets() {
     let mut registry = Registry::new(1);
     let config = simple(8101, ONE);
     let first = plan(&config, &Resolved::default(), Epoch(1), &mut registry);
-    let stats = &first.table.groups[0].backends[0].stats;
+    let stats = &first.table.groups[0].backends()[0].stats;
     stats.for_worker(WorkerId(0)).connects.add(5);
     let second = plan(&config, &Resolved::default(), Epoch(2), &mut registry);
     assert!(second.open.is_empty() && second.closed.is_empty());
-    let backend = &second.table.groups[0].backends[0];
-    assert_eq!(backend.slot, first.table.groups[0].backends[0].slot);
+    let backend = &second.table.groups[0].backends()[0];
+    assert_eq!(backend.slot, first.table.groups[0].backends()[0].slot);
     assert_eq!(backend.stats.for_worker(WorkerId(0)).connects.read(), 5);
 }
 
@@ -96,7 +96,7 @@ fn a_renamed_group_keeps_its_keys_by_its_previous_name() {
         );
         let (resolved, mut registry) = (Resolved::default(), Registry::new(1));
         let plan = plan(&load(&text), &resolved, Epoch(1), &mut registry);
-        plan.table.groups[0].key_place(b"key")
+        plan.table.groups[0].placement().key_place(b"key")
     };
     assert_eq!(place("old"), place("new"));
 }
@@ -140,7 +140,7 @@ fn a_name_yields_one_backend_for_each_address() {
     let mut resolved = Resolved::default();
     let config = simple(8101, "\"app.internal:80\", \"127.0.0.1:9001\"");
     let first = plan(&config, &resolved, Epoch(1), &mut registry);
-    assert_eq!(first.table.groups[0].backends.len(), 1);
+    assert_eq!(first.table.groups[0].backends().len(), 1);
     assert!(matches!(
         first.warnings[..],
         [PlanWarning::NameUnresolved { .. }]
@@ -148,7 +148,7 @@ fn a_name_yields_one_backend_for_each_address() {
     let found = addresses(&["10.0.0.2:80", "10.0.0.1:80", "10.0.0.2:80"]);
     resolved.insert("app.internal", 80, found);
     let second = plan(&config, &resolved, Epoch(2), &mut registry);
-    let backends = &second.table.groups[0].backends;
+    let backends = second.table.groups[0].backends();
     let found: Vec<Address> = backends
         .iter()
         .map(|backend| backend.address.clone())
@@ -160,7 +160,7 @@ fn a_name_yields_one_backend_for_each_address() {
     assert_eq!(&*backends[0].id, "app.internal:80");
     assert!(second.warnings.is_empty());
     let third = plan(&config, &Resolved::default(), Epoch(3), &mut registry);
-    assert_eq!(third.table.groups[0].backends.len(), 1);
+    assert_eq!(third.table.groups[0].backends().len(), 1);
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn name_with_one_address_keeps_its_keys_only_with_hash_by_id() {
         let table = plan(&config, &resolved, Epoch(1), &mut Registry::new(1)).table;
         Vec::from_iter(
             table.groups[0]
-                .backends
+                .backends()
                 .iter()
                 .map(|backend| backend.identity),
         )
@@ -198,7 +198,7 @@ fn too_many_addresses_are_cut() {
         Epoch(1),
         &mut registry,
     );
-    assert_eq!(plan.table.groups[0].backends.len(), ADDRESSES_MAX);
+    assert_eq!(plan.table.groups[0].backends().len(), ADDRESSES_MAX);
     assert!(
         plan.warnings[0]
             .to_string()
@@ -210,12 +210,12 @@ fn too_many_addresses_are_cut() {
 fn slots_change_hands_only_after_every_table_that_names_them() {
     let mut registry = Registry::new(1);
     let resolved = Resolved::default();
-    let slot_of = |plan: &Plan| plan.table.groups[0].backends[0].slot.0;
+    let slot_of = |plan: &Plan| plan.table.groups[0].backends()[0].slot.0;
     let first = simple(8101, "\"127.0.0.1:9001\"");
     let second = simple(8101, "\"127.0.0.1:9002\"");
     let third = simple(8101, "\"127.0.0.1:9003\"");
     let plan_first = plan(&first, &resolved, Epoch(1), &mut registry);
-    plan_first.table.groups[0].backends[0]
+    plan_first.table.groups[0].backends()[0]
         .stats
         .for_worker(WorkerId(0))
         .connects
@@ -230,7 +230,7 @@ fn slots_change_hands_only_after_every_table_that_names_them() {
     assert_eq!(registry.backends().count(), 1);
     let plan_third = plan(&third, &resolved, Epoch(3), &mut registry);
     assert_eq!(slot_of(&plan_third), 0);
-    let stats = &plan_third.table.groups[0].backends[0].stats;
+    let stats = &plan_third.table.groups[0].backends()[0].stats;
     assert_eq!(stats.for_worker(WorkerId(0)).connects.read(), 0);
     registry.release(Epoch(99), &[]);
     assert_eq!(registry.backends().filter(|entry| entry.live).count(), 1);
@@ -293,13 +293,13 @@ fn routes_lead_to_the_configured_groups() {
         ("example.org", "/api", "app"),
     ] {
         let found = group_for(listener, host, path).unwrap();
-        assert_eq!(&*plan.table.groups[found].name, group, "{host} {path}");
+        assert_eq!(plan.table.groups[found].name(), group, "{host} {path}");
     }
     assert_eq!(listener.sites[0].config.limits.body_bytes_max(), 1 << 20);
     assert_eq!(listener.config.limits.requests_max(), u32::MAX);
     assert_eq!(listener.config.via.as_deref(), Some("weir"));
     assert_eq!(
-        plan.table.groups[1].policy.kind(),
+        plan.table.groups[1].policy().kind(),
         PolicyKind::LeastConnections
     );
 }
@@ -339,7 +339,7 @@ fn weight_state_label_limit_and_policy_change_nothing_of_what_is_counted() {
     let first = plan(&long("", ""), &resolved, Epoch(1), &mut registry);
     let group = &first.table.groups[0];
     group.enter(BackendIndex(0), WorkerId(1));
-    group.backends[0]
+    group.backends()[0]
         .stats
         .for_worker(WorkerId(1))
         .connects
@@ -353,9 +353,9 @@ fn weight_state_label_limit_and_policy_change_nothing_of_what_is_counted() {
     for (epoch, (policy, keys)) in (2..).map(Epoch).zip(changes) {
         let next = plan(&long(policy, keys), &resolved, epoch, &mut registry);
         let group = &next.table.groups[0];
-        let backend = &group.backends[0];
-        assert_eq!(backend.slot, first.table.groups[0].backends[0].slot);
-        assert_eq!((backend.load.in_flight(), group.load.in_flight()), (1, 1));
+        let backend = &group.backends()[0];
+        assert_eq!(backend.slot, first.table.groups[0].backends()[0].slot);
+        assert_eq!((backend.load.in_flight(), group.load().in_flight()), (1, 1));
         assert_eq!(backend.stats.for_worker(WorkerId(1)).connects.read(), 5);
     }
     group.leave(BackendIndex(0), WorkerId(1));
@@ -373,14 +373,14 @@ fn permits_that_are_out_count_against_the_next_epochs_limit() {
         Epoch(1),
         &mut registry,
     );
-    let permit = first.table.groups[0].backends[0].take_request().unwrap();
+    let permit = first.table.groups[0].backends()[0].take_request().unwrap();
     let second = plan(
         &long("", "requests_max = 1"),
         &resolved,
         Epoch(2),
         &mut registry,
     );
-    let backend = &second.table.groups[0].backends[0];
+    let backend = &second.table.groups[0].backends()[0];
     assert!(backend.take_request().is_err());
     drop(permit);
     assert!(backend.take_request().is_ok());
@@ -408,13 +408,17 @@ fn ten_thousand_idle_backends_take_less_than_sixteen_megabytes() {
     let config = simple(8101, &addresses.join(", "));
     let plan = plan(&config, &Resolved::default(), Epoch(1), &mut registry);
     let group = &plan.table.groups[0];
-    let stats: usize = group.backends.iter().map(|b| b.stats.memory_bytes()).sum();
-    let names: usize = group.backends.iter().map(|b| b.id.len() + 16).sum();
-    let table = COUNT * size_of::<Backend>() + group.policy.memory_bytes();
+    let stats: usize = group
+        .backends()
+        .iter()
+        .map(|b| b.stats.memory_bytes())
+        .sum();
+    let names: usize = group.backends().iter().map(|b| b.id.len() + 16).sum();
+    let table = COUNT * size_of::<Backend>() + group.policy().memory_bytes();
     let board = registry.memory_bytes();
     let total = stats + names + table + board;
     eprintln!("stats {stats}, names {names}, table {table}, board and slots {board}: {total}");
-    assert_eq!(group.backends.len(), COUNT);
+    assert_eq!(group.backends().len(), COUNT);
     assert!(total < 16 * 1024 * 1024, "{total}");
 }
 
@@ -487,7 +491,7 @@ fn only_a_configured_address_leads_from_a_listener_to_a_listener() {
     let found = addresses(&["0.0.0.0:8101", "10.0.0.1:8101"]);
     resolved.insert("a.test", 8101, found);
     let plan = plan(&config, &resolved, Epoch(1), &mut Registry::new(1));
-    let backends = plan.table.groups[0].backends.iter();
+    let backends = plan.table.groups[0].backends().iter();
     let used: Vec<Address> = backends.map(|backend| backend.address.clone()).collect();
     assert_eq!(used, addresses(&["127.0.0.1:8101", "10.0.0.1:8101"]));
     let PlanWarning::BackendRejected(rejected) = &plan.warnings[0] else {
@@ -520,7 +524,7 @@ fn default_policy_follows_the_weights_of_srv_records() {
     );
     for _ in 0..100 {
         let picked = pick(group, &mut state, &ask).unwrap();
-        let port = group.backends[picked.index()].address.port();
+        let port = group.backends()[picked.index()].address.port();
         *counts.entry(port).or_insert(0) += 1;
     }
     assert_eq!(counts, BTreeMap::from([(10, 10), (30, 30), (60, 60)]));
@@ -550,7 +554,7 @@ fn backends_found_at_an_own_interface_are_left_out() {
     };
     resolved.insert_service("_http._tcp.test", vec![target(9901), target(9002)]);
     let plan = plan(&config, &resolved, Epoch(1), &mut Registry::new(1));
-    let backends = plan.table.groups[0].backends.iter();
+    let backends = plan.table.groups[0].backends().iter();
     let used: Vec<Address> = backends.map(|backend| backend.address.clone()).collect();
     assert_eq!(used, addresses(&["10.0.0.1:9901", "127.0.0.1:9002"]));
     let told: Vec<String> = plan.warnings.iter().map(ToString::to_string).collect();
@@ -572,7 +576,7 @@ fn backends_beyond_the_room_of_a_table_are_left_out_and_named() {
         resolved.insert(&format!("n{name}.test"), 80, addresses.collect());
     }
     let plan = plan(&config, &resolved, Epoch(1), &mut Registry::new(1));
-    assert_eq!(plan.table.groups[0].backends.len(), 16_384);
+    assert_eq!(plan.table.groups[0].backends().len(), 16_384);
     let warnings: Vec<String> = plan.warnings.iter().map(ToString::to_string).collect();
     assert_eq!(
         warnings,
@@ -601,7 +605,7 @@ fn discovered_backends_do_not_keep_out_those_of_another_group() {
         resolved.insert(&format!("n{name}.test"), 80, addresses.collect());
     }
     let plan = plan(&config, &resolved, Epoch(1), &mut Registry::new(1));
-    let counts = plan.table.groups.iter().map(|group| group.backends.len());
+    let counts = plan.table.groups.iter().map(|group| group.backends().len());
     let counts: Vec<usize> = counts.collect();
     assert_eq!(counts[..7], [16_384; 7]);
     assert_eq!(counts[7..], [16_383, 1]);
@@ -652,7 +656,7 @@ fn checks_verify_certificates_unless_clients_do_it() {
         );
         let mut registry = Registry::new(1);
         let plan = plan(&load(&text), &Resolved::default(), Epoch(1), &mut registry);
-        let backend = &plan.table.groups[0].backends[0];
+        let backend = &plan.table.groups[0].backends()[0];
         (backend.tls.clone(), backend.checks.tls.clone())
     };
     let (for_traffic, unverified) = tls_of("check.tls = { insecure_skip_verify = true }");

@@ -3,8 +3,10 @@
 
 use weir_balance::route::shard::key::RequestView;
 use weir_balance::route::site::RoutePosition;
+use weir_balance::rules::redirect::without_port;
 use weir_balance::table::{Group, Listener, Protocol, Table};
 use weir_config::{Priority, duration_text};
+use weir_state::LimitPhase;
 
 use super::RouteOutcome;
 
@@ -27,21 +29,21 @@ pub(super) fn explain(
     };
     let route = listener.route(at);
     for mirror in &route.mirrors {
-        let name = &table.group(mirror.group).name;
-        if *name != group.name {
+        let name = table.group(mirror.group).name();
+        if name != group.name() {
             sentences.push(format!("mirror: group {name} gets {}", mirror.config));
         }
     }
     let retries = route.limits.as_ref().and_then(|limits| limits.retries);
-    if retries.unwrap_or(group.retries_max) > 0 && group.retry.keeps_requests() {
-        if group.retry.retries_non_idempotent() {
+    if retries.unwrap_or(group.attempts().retries_max) > 0 && group.retry().keeps_requests() {
+        if group.retry().retries_non_idempotent() {
             sentences.push("retries: also of POST and other non-idempotent methods".to_owned());
         }
         let usable = group
-            .backends
+            .backends()
             .iter()
             .filter(|backend| backend.is_in_rotation());
-        if group.retry.same_backend && usable.count() == 1 {
+        if group.retry().same_backend && usable.count() == 1 {
             sentences.push("retries: on the same backend, because there is no other".to_owned());
         }
     }
@@ -55,14 +57,39 @@ pub(super) fn explain(
     sentences
 }
 
+/// Returns what the adaptive limit does with a request now, if the backends are falling behind.
+pub(super) fn adaptive_limit(
+    group: &Group,
+    request: &impl RequestView,
+    now_micros: u64,
+) -> Option<String> {
+    let status = group.auto_limit().status(group, now_micros)?;
+    let class = group
+        .history()
+        .classify(without_port(request.host()), request.path(), now_micros);
+    let waiting = group.queue().waiting();
+    let effect = match status.phase {
+        LimitPhase::Behind => "off, although the backends are falling behind".to_owned(),
+        LimitPhase::Testing => "being tested on one backend; no request waits".to_owned(),
+        LimitPhase::Draining | LimitPhase::Limiting if !status.applies_to(class) => {
+            "does not apply to this URL, which is not late".to_owned()
+        }
+        LimitPhase::Draining => {
+            format!("one request for each backend until they catch up; {waiting} requests wait")
+        }
+        LimitPhase::Limiting => format!("{} requests; {waiting} requests wait", status.size),
+    };
+    Some(format!("adaptive limit: {effect}"))
+}
+
 /// Returns how this node divides the requests of a group among its zones.
 fn zones(group: &Group) -> Option<String> {
-    if !group.has_zones() {
+    if !group.policy().has_zones() {
         return None;
     }
     let mut rest = 1.0;
     let mut parts = Vec::new();
-    for (zone, share) in group.zone_shares() {
+    for (zone, share) in group.zones().shares() {
         let zone = zone.unwrap_or("backends without a zone");
         parts.push(format!("{:.0} % to {zone}", 100.0 * share));
         rest -= share;
@@ -78,7 +105,7 @@ fn queueing(
     at: Option<RoutePosition>,
     request: &impl RequestView,
 ) -> Option<String> {
-    let fairness = &group.queue.fairness;
+    let fairness = &group.queue().fairness;
     let priority = listener.priority(at);
     if !fairness.is_limited() && priority == Priority::Normal {
         return None;

@@ -4,6 +4,8 @@ use weir_balance::backends::availability::Availability as Unwell;
 use weir_base::epoch::Epoch;
 use weir_base::id::BackendIndex;
 
+use weir_balance::backends::judgement::EjectionCause;
+
 use super::*;
 use crate::compile::{Resolved, plan};
 use crate::registry::Registry;
@@ -379,7 +381,7 @@ fn eligibility_of_each_backend_is_explained() {
             Eligibility::Yes
         ]
     );
-    let small = &table.groups[0].backends[1];
+    let small = &table.groups[0].backends()[1];
     let permit = small.take_request().unwrap();
     table.groups[0].enter(BackendIndex(1), WorkerId(0));
     let choice = on(&table, "web", &sketch).choice.unwrap();
@@ -396,8 +398,10 @@ fn eligibility_of_each_backend_is_explained() {
     assert_eq!(choice.pick, Ok(BackendIndex(3)));
     drop(permit);
     let group = &table.groups[0];
-    group.backends[1].standing.eject();
-    group.backends[3].standing.set(Unwell {
+    group
+        .judge()
+        .eject(&group.backends()[1], EjectionCause::ServerFailures, 0);
+    group.backends()[3].standing.set(Unwell {
         available: false,
         ..Unwell::default()
     });
@@ -409,23 +413,12 @@ fn eligibility_of_each_backend_is_explained() {
         Eligibility::Unavailable,
     ];
     assert_eq!(can(&choice), out);
-    assert_eq!(choice.pick, Err(NoPick::Nobody));
     group.leave(BackendIndex(1), WorkerId(0));
-    group.backends[1].standing.grant_half_open_permits(1);
     let choice = on(&table, "web", &sketch).choice.unwrap();
-    assert_eq!(can(&choice)[1], Eligibility::Yes, "as a half-open probe");
-    assert_eq!(choice.pick, Ok(BackendIndex(1)));
-    group.backends[1].standing.grant_half_open_permits(0);
-    group.enter(BackendIndex(1), WorkerId(0));
-    group.standing.set_panicking(true);
+    assert_eq!(choice.pick, Ok(BackendIndex(1)), "no other is left");
+    group.backends()[3].standing.set(Unwell::default());
     let choice = on(&table, "web", &sketch).choice.unwrap();
-    let out = [
-        Eligibility::Drain,
-        Eligibility::Full,
-        Eligibility::Weightless,
-        Eligibility::Unavailable,
-    ];
-    assert_eq!(can(&choice), out, "panic mode overrules no check");
+    assert_eq!(choice.pick, Ok(BackendIndex(3)));
 }
 
 #[test]
@@ -531,7 +524,7 @@ fn a_client_is_placed_where_the_policy_places_it() {
             ..to("b", "/t/")
         };
         let choice = on(&table, "web", &sketch).choice.unwrap();
-        assert_eq!(choice.hash, Some(group.place_of_client(client)));
+        assert_eq!(choice.hash, Some(group.placement().place_of_client(client)));
         let ask = PickRequest {
             key: choice.hash,
             ..PickRequest::new(&AttemptedBackends::NONE, 0)
@@ -572,7 +565,7 @@ fn a_client_sticks_to_one_that_drains_and_leaves_one_in_maintenance() {
 #[test]
 fn asking_changes_nothing_any_worker_sees() {
     let table = table();
-    let last = &table.groups[0].backends[3];
+    let last = &table.groups[0].backends()[3];
     let permit = last.limits.take_connection().unwrap();
     for _ in 0..3 {
         let choice = on(&table, "web", &to("a.example.org", "/")).choice.unwrap();
@@ -582,14 +575,14 @@ fn asking_changes_nothing_any_worker_sees() {
         !last.limits.is_starved(),
         "nobody is told to give connections back"
     );
-    assert_eq!(table.groups[0].load.in_flight(), 0);
+    assert_eq!(table.groups[0].load().in_flight(), 0);
     drop(permit);
 }
 
 /// Returns the choice of a worker that has not picked yet.
 fn on_first_pick(table: &Table) -> BackendIndex {
     let group = &table.groups[0];
-    let mut state = PickState::new(0, WorkerId(0), group.slot);
+    let mut state = PickState::new(0, WorkerId(0), group.slot());
     let ask = PickRequest {
         has_idle: &|_| true,
         ..PickRequest::new(&AttemptedBackends::NONE, 0)

@@ -104,7 +104,7 @@ impl<'t> LoadModel<'t> {
         for (target, weight) in hash.weights() {
             if let (ShardTarget::Group(index), 1..) = (target, weight) {
                 let group = table.group(*index);
-                let reported = load.groups.get(&group.name).unwrap_or(&unused);
+                let reported = load.groups.get(group.name()).unwrap_or(&unused);
                 model.positions.insert(*target, model.groups.len());
                 model.add_group(group, *weight, reported);
             }
@@ -271,7 +271,7 @@ impl<'t> LoadModel<'t> {
         let requests = reported.total.requests;
         let is_failing = reported.errors > requests / 100 * DEGRADED_PERCENT + DEGRADED_PERCENT;
         self.groups.push(ModelGroup {
-            name: Arc::clone(&group.name),
+            name: Arc::clone(group.shared_name()),
             share: weight.into(),
             load,
             samples: match self.figure {
@@ -488,7 +488,7 @@ fn choose_figure(load: &RuleLoad) -> LoadFigure {
 fn has_lost_capacity(group: &Group) -> bool {
     let mut expected = 0;
     let mut available = 0;
-    for backend in &group.backends {
+    for backend in group.backends() {
         let word = backend.standing.word();
         if !backend.tier.is_backup() && word.state() == BackendState::Ready {
             let weight = u64::from(backend.weight);
@@ -498,7 +498,7 @@ fn has_lost_capacity(group: &Group) -> bool {
     }
     expected == 0
         || 100 * available < (100 - DEGRADED_PERCENT) * expected
-        || group.standing.breaker() != BreakerState::Closed
+        || group.standing().breaker() != BreakerState::Closed
 }
 
 /// Reports whether a key reads the same in a store, in an exported file and on a terminal.

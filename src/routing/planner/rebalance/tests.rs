@@ -182,10 +182,12 @@ fn degraded_group_neither_gives_nor_takes_keys() {
     let mut hot = load(&[(&first, 5000), (&second, 4000)]);
     let with_down = |group: usize| {
         let table = table("");
-        table.groups[group].backends[0].standing.set(Availability {
-            available: false,
-            ..Availability::default()
-        });
+        table.groups[group].backends()[0]
+            .standing
+            .set(Availability {
+                available: false,
+                ..Availability::default()
+            });
         table
     };
     assert_eq!(proposed(&with_down(0), &hot), []);

@@ -194,7 +194,7 @@ fn backends(backends: &[Backend]) -> String {
 /// Formats the line that reports panic mode of a group.
 pub(super) fn panic_line(group: &str) -> String {
     let group = in_one_line(group);
-    format!("group {group} is in panic mode: too few backends are healthy, using all\n")
+    format!("group {group} is in panic mode: no backend works, using ejected ones\n")
 }
 
 /// Returns the counts by status class.

@@ -120,7 +120,7 @@ impl Case {
                 .nth(1)
         });
         let words = [
-            Some(&*self.table.group(group).name),
+            Some(self.table.group(group).name()),
             target,
             explanation.access.authentication,
         ];

@@ -213,7 +213,7 @@ impl<'r> ConversationRun<'r> {
         let micros = self.micros();
         self.nodes[node].0.enter(backend, WORKER.0);
         let group = self.nodes[node].0.group();
-        let prefixes = group.prefixes.as_ref();
+        let prefixes = group.placement().prefixes.as_ref();
         let profile = RequestProfile {
             class: UrlClass::from(0),
             client: ClientMark::from(0),
@@ -259,7 +259,11 @@ impl<'r> ConversationRun<'r> {
             now_micros,
             affinity: Affinity {
                 preferred: None,
-                place: Some(group.key_place(&prompt.conversation.to_le_bytes())),
+                place: Some(
+                    group
+                        .placement()
+                        .key_place(&prompt.conversation.to_le_bytes()),
+                ),
             },
             text: Some(text),
             retries_max: 0,
@@ -303,7 +307,7 @@ impl<'r> ConversationRun<'r> {
         let took = self.micros() - turn.sent_micros;
         turn.progress
             .responded(group, backend, Outcome::Served, took, self.micros());
-        if let (Some(prefixes), Some(permit)) = (&group.prefixes, turn.unread.take()) {
+        if let (Some(prefixes), Some(permit)) = (&group.placement().prefixes, turn.unread.take()) {
             prefixes.responded(permit, WORKER, Outcome::Served, took);
         }
         let token_time = self.settings.token_time * self.servers[backend.index()].slowdown();
@@ -372,7 +376,7 @@ impl<'r> ConversationRun<'r> {
         let tally = &mut self.tally;
         tally.waits.sort_by(f64::total_cmp);
         let requests = tally.waits.len().max(1) as f64;
-        let backends = &self.nodes[0].0.group().backends;
+        let backends = self.nodes[0].0.group().backends();
         let weights = backends.iter().map(|backend| f64::from(backend.weight));
         let weight_total: f64 = weights.clone().sum();
         let shares = tally.by_backend.iter().zip(weights);

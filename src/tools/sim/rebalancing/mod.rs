@@ -209,7 +209,7 @@ impl<'s> ShardWorld<'s> {
             }
             busiest = busiest.max(total.micros);
             let reported = GroupKeys::heaviest(total, 0, keys.into_iter());
-            groups.insert(Arc::clone(&group.name), reported);
+            groups.insert(Arc::clone(group.shared_name()), reported);
         }
         let mean = hashed.iter().sum::<f64>() / count as f64;
         let round = KeyRound {

@@ -25,23 +25,23 @@ pub(super) struct Sight<'s> {
 
 impl Sight<'_> {
     fn len(&self) -> usize {
-        self.group.backends.len()
+        self.group.backends().len()
     }
 
     fn is_open(&self, index: usize) -> bool {
-        let backend = &self.group.backends[index];
+        let backend = &self.group.backends()[index];
         let word = backend.standing.word();
-        self.group.is_usable(word)
+        word.is_up()
             && !self.tried.contains(BackendIndex(index as u32))
             && !backend.is_full(&|_| false)
     }
 
     fn in_flight(&self, index: usize) -> u32 {
-        self.group.backends[index].load.in_flight()
+        self.group.backends()[index].load.in_flight()
     }
 
     fn weight(&self, index: usize) -> f64 {
-        f64::from(self.group.backends[index].weight)
+        f64::from(self.group.backends()[index].weight)
     }
 
     fn weighted_load(&self, index: usize) -> f64 {
@@ -107,15 +107,15 @@ impl Smooth {
 impl Rival {
     pub(super) fn new(kind: RivalKind, group: &Group, number: usize) -> Rival {
         let rule = match kind {
-            RivalKind::Bandit => RivalRule::Bandit(Bandit::new(group.backends.len())),
+            RivalKind::Bandit => RivalRule::Bandit(Bandit::new(group.backends().len())),
             RivalKind::EnvoyLeastRequest => RivalRule::EnvoyLeastRequest,
             RivalKind::HaproxyLeastconn => {
-                RivalRule::HaproxyLeastconn(vec![0; group.backends.len()])
+                RivalRule::HaproxyLeastconn(vec![0; group.backends().len()])
             }
             RivalKind::JoinShortest | RivalKind::KnownCaches => RivalRule::JoinShortest,
             RivalKind::NginxLeastConn => {
                 let weights = group
-                    .backends
+                    .backends()
                     .iter()
                     .map(|backend| f64::from(backend.weight));
                 RivalRule::NginxLeastConn(Smooth::new(weights.collect()))
@@ -123,7 +123,7 @@ impl Rival {
         };
         Rival {
             rule,
-            cursor: number.wrapping_mul(7919) % group.backends.len().max(1),
+            cursor: number.wrapping_mul(7919) % group.backends().len().max(1),
         }
     }
 

@@ -18,7 +18,7 @@ pub use hot_keys::{KeyAttack, KeyScenario};
 pub use kinds::{Arrivals, RequestKind, ResponseShape};
 pub use policies::{Chooser, Entrant, RivalKind};
 pub use read::load;
-pub use scoreboard::{Incident, Scoreboard};
+pub use scoreboard::{Scoreboard, SiteIncident};
 pub use traffic::{Burst, Traffic, TrafficPhase};
 
 /// Everything a run depends on, except the seed and the policy.

@@ -7,7 +7,7 @@ use super::section::Section;
 /// The settings of a scenario whose sites and incidents are generated.
 #[derive(Clone, Debug)]
 pub struct Scoreboard {
-    pub incidents: Vec<Incident>,
+    pub incidents: Vec<SiteIncident>,
     /// The number of variations that are tried for the worst site of each incident.
     pub search: usize,
 }
@@ -17,7 +17,7 @@ pub struct Scoreboard {
     Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr, VariantArray, VariantNames,
 )]
 #[strum(serialize_all = "snake_case")]
-pub enum Incident {
+pub enum SiteIncident {
     None,
     /// All backends stop for a few seconds.
     Pause,
@@ -43,17 +43,17 @@ pub enum Incident {
     Batch,
 }
 
-impl Incident {
+impl SiteIncident {
     /// Reports whether it asks for more than healthy backends can do.
     #[must_use]
     pub fn is_overload(self) -> bool {
-        use Incident::{Batch, CostlyUrl, Crowd, Flood, FloodMany};
+        use SiteIncident::{Batch, CostlyUrl, Crowd, Flood, FloodMany};
         matches!(self, Flood | FloodMany | CostlyUrl | Crowd | Batch)
     }
 }
 
 pub(super) fn read(section: &mut Section<'_, '_>) -> Scoreboard {
-    let all = <Incident as VariantArray>::VARIANTS;
+    let all = <SiteIncident as VariantArray>::VARIANTS;
     Scoreboard {
         incidents: section
             .word("incident")

@@ -14,7 +14,7 @@ use weir_config::ConfigErrors;
 pub(crate) use self::report::table;
 use self::site::{END, GeneratedSite, ONSET, SiteDraws, Success};
 use crate::rng::{Purpose, Rng};
-use crate::scenario::{Entrant, Incident, Scenario, Scoreboard};
+use crate::scenario::{Entrant, Scenario, Scoreboard, SiteIncident};
 use crate::{FinishedRequest, RunSettings};
 
 /// The last seconds of a run, which begin half a minute after its incident.
@@ -24,7 +24,7 @@ const AFTERMATH: Range<f64> = END - 15.0..END;
 const POLL_DELAY_MAX: f64 = 3.0;
 
 /// One site in one incident, with and without the mechanism.
-pub(crate) struct Comparison {
+pub(crate) struct SiteComparison {
     pub(crate) seed: u64,
     /// True if the search has changed the site that the seed stands for.
     is_varied: bool,
@@ -45,24 +45,24 @@ pub(crate) struct Score {
     pub(crate) limited_until: Option<f64>,
 }
 
-impl Comparison {
+impl SiteComparison {
     /// Runs the site of `seed` with the first two entrants of `base`.
     pub(crate) fn run(
         base: &Scenario,
-        incident: Incident,
+        incident: SiteIncident,
         seed: u64,
-    ) -> Result<Comparison, ConfigErrors> {
-        Comparison::from_draws(base, incident, seed, SiteDraws::new(seed))
+    ) -> Result<SiteComparison, ConfigErrors> {
+        SiteComparison::from_draws(base, incident, seed, SiteDraws::new(seed))
     }
 
     fn from_draws(
         base: &Scenario,
-        incident: Incident,
+        incident: SiteIncident,
         seed: u64,
         draws: SiteDraws,
-    ) -> Result<Comparison, ConfigErrors> {
+    ) -> Result<SiteComparison, ConfigErrors> {
         let site = GeneratedSite::new(&draws, incident);
-        Ok(Comparison {
+        Ok(SiteComparison {
             seed,
             is_varied: false,
             with: Score::measure(base, &site, &base.entrants[0], seed)?,
@@ -95,13 +95,13 @@ impl Comparison {
         &self,
         base: &Scenario,
         settings: &Scoreboard,
-    ) -> Result<Comparison, ConfigErrors> {
+    ) -> Result<SiteComparison, ConfigErrors> {
         let incident = self.site.incident;
         let mut rng = Rng::new(self.seed, Purpose::Antagonists);
-        let mut worst = Comparison::from_draws(base, incident, self.seed, self.draws.clone())?;
+        let mut worst = SiteComparison::from_draws(base, incident, self.seed, self.draws.clone())?;
         for _ in 0..settings.search {
             let draws = worst.draws.varied(&mut rng);
-            let mut varied = Comparison::from_draws(base, incident, self.seed, draws)?;
+            let mut varied = SiteComparison::from_draws(base, incident, self.seed, draws)?;
             if varied.gain() < worst.gain() {
                 varied.is_varied = true;
                 worst = varied;

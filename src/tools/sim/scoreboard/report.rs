@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::Comparison;
+use super::SiteComparison;
 use crate::scenario::Scenario;
 
 /// Runs that lose more than this many points are counted and listed.
@@ -15,7 +15,11 @@ const LISTED_MAX: usize = 10;
 
 /// Returns a row for each incident, and the worst losses, including those that were `searched`.
 /// The `runs` of an incident are adjacent.
-pub(crate) fn table(scenario: &Scenario, runs: &[Comparison], searched: &[Comparison]) -> String {
+pub(crate) fn table(
+    scenario: &Scenario,
+    runs: &[SiteComparison],
+    searched: &[SiteComparison],
+) -> String {
     let mut text = format!(
         "{}: {}\n{} sites from seed {}; percent of the honest requests that were served with {:?} \
          and {:?}\n\n{:<14} {:>6} {:>8} {:>6} {:>8} {:>7} {:>6} {:>13} {:>6}\n",
@@ -39,7 +43,7 @@ pub(crate) fn table(scenario: &Scenario, runs: &[Comparison], searched: &[Compar
         text += &row(same[0].site.incident.into(), same);
     }
     text += &row("all", runs);
-    let mut losses: Vec<&Comparison> = runs
+    let mut losses: Vec<&SiteComparison> = runs
         .iter()
         .chain(searched.iter().filter(|run| run.is_varied))
         .filter(|run| run.gain() < -LOSS_MIN)
@@ -61,19 +65,20 @@ pub(crate) fn table(scenario: &Scenario, runs: &[Comparison], searched: &[Compar
     text
 }
 
-fn row(name: &str, runs: &[Comparison]) -> String {
+fn row(name: &str, runs: &[SiteComparison]) -> String {
     let mean =
-        |value: fn(&Comparison) -> f64| runs.iter().map(value).sum::<f64>() / runs.len() as f64;
-    let count = |applies: fn(&Comparison) -> bool| runs.iter().filter(|run| applies(run)).count();
+        |value: fn(&SiteComparison) -> f64| runs.iter().map(value).sum::<f64>() / runs.len() as f64;
+    let count =
+        |applies: fn(&SiteComparison) -> bool| runs.iter().filter(|run| applies(run)).count();
     format!(
         "{name:<14} {:>6.1} {:>8.1} {:>+6.1} {:>8} {:>7} {:>6.1} {:>13} {:>6}\n",
         mean(|run| run.with.served),
         mean(|run| run.without.served),
-        mean(Comparison::gain),
+        mean(SiteComparison::gain),
         count(|run| run.with.limited_until.is_some()),
         count(|run| run.gain() < -LOSS_MIN),
-        runs.iter().map(Comparison::gain).fold(0.0, f64::min),
+        runs.iter().map(SiteComparison::gain).fold(0.0, f64::min),
         count(|run| run.gain_after() < -LOSS_AFTER_MIN),
-        count(Comparison::is_stuck),
+        count(SiteComparison::is_stuck),
     )
 }

@@ -4,8 +4,8 @@ use std::fmt::{self, Display, Formatter};
 
 use crate::rng::{Purpose, Rng, Work};
 use crate::scenario::{
-    Arrivals, BackendBatch, Delay, Incident, Outage, OutageKind, RequestKind, ResponseShape,
-    Scenario, Traffic, Who,
+    Arrivals, BackendBatch, Delay, Outage, OutageKind, RequestKind, ResponseShape, Scenario,
+    SiteIncident, Traffic, Who,
 };
 use crate::server::Discipline;
 
@@ -40,7 +40,7 @@ pub(super) enum Success {
 }
 
 pub(crate) struct GeneratedSite {
-    pub(crate) incident: Incident,
+    pub(crate) incident: SiteIncident,
     backends: BackendBatch,
     kinds: Vec<(RequestKind, Success)>,
     pages: Vec<RequestKind>,
@@ -85,7 +85,7 @@ impl Dice<'_> {
 }
 
 impl GeneratedSite {
-    pub(super) fn new(draws: &SiteDraws, incident: Incident) -> GeneratedSite {
+    pub(super) fn new(draws: &SiteDraws, incident: SiteIncident) -> GeneratedSite {
         let dice = &mut Dice(draws.0.iter().cycle());
         let pages = draw_pages(dice);
         let cancels = dice.has_chance(0.25);
@@ -94,7 +94,7 @@ impl GeneratedSite {
             .map(|page| (page.clone(), Success::Response))
             .collect();
         kinds.extend(draw_extras(dice, cancels));
-        if dice.has_chance(0.2) && incident == Incident::None {
+        if dice.has_chance(0.2) && incident == SiteIncident::None {
             // The group serves nothing but long polls, if it has any.
             let is_poll = |success: &Success| matches!(success, Success::PromptArrival);
             if kinds.iter().any(|(_, success)| is_poll(success)) {
@@ -117,7 +117,7 @@ impl GeneratedSite {
             site.add_fault(dice);
         }
         // Behind a proxy, nothing tells a flood from the others.
-        if has_one_address && (!incident.is_overload() || incident == Incident::Crowd) {
+        if has_one_address && (!incident.is_overload() || incident == SiteIncident::Crowd) {
             for (kind, _) in &mut site.kinds {
                 kind.proxied = true;
             }
@@ -170,30 +170,30 @@ impl GeneratedSite {
             every: None,
         };
         match self.incident {
-            Incident::Pause => {
+            SiteIncident::Pause => {
                 outage.kind = OutageKind::Slow { factor: 1e-4 };
                 outage.lasts = span;
             }
-            Incident::Slower => outage.kind = OutageKind::Delay(delay),
-            Incident::SlowerUrl => {
+            SiteIncident::Slower => outage.kind = OutageKind::Delay(delay),
+            SiteIncident::SlowerUrl => {
                 let url = target.url;
                 outage.kind = OutageKind::Delay(Delay { url, ..delay });
             }
-            Incident::Creeping => {
+            SiteIncident::Creeping => {
                 outage.kind = OutageKind::Delay(Delay {
                     ramp: span,
                     ..delay
                 })
             }
-            Incident::PartialHang => {
+            SiteIncident::PartialHang => {
                 outage.kind = OutageKind::Delay(Delay {
                     by: 15.0,
                     clients: 1.0 / 3.0,
                     ..delay
                 });
             }
-            Incident::BadBackend => outage.who = Who::Any(1),
-            Incident::Burst => {
+            SiteIncident::BadBackend => outage.who = Who::Any(1),
+            SiteIncident::Burst => {
                 let burst = RequestKind {
                     lasts: 6.0,
                     patience: Some(delay.by / 6.0),
@@ -215,17 +215,17 @@ impl GeneratedSite {
         let costly = stream(COSTLY_URL, 0.3, dice.between(0.25, 3.0), 0.2, 30.0);
         let flood = |kind: &RequestKind| surge(kind, (needed / kind.work.mean()).min(600.0));
         let hostile = match self.incident {
-            Incident::Flood => RequestKind {
+            SiteIncident::Flood => RequestKind {
                 keys: Some(1),
                 ..flood(&target)
             },
-            Incident::FloodMany => flood(&target),
-            Incident::CostlyUrl => RequestKind {
+            SiteIncident::FloodMany => flood(&target),
+            SiteIncident::CostlyUrl => RequestKind {
                 patience: Some(2.0),
                 keys: dice.pick(&[None, Some(1)]),
                 ..flood(&costly)
             },
-            Incident::Batch => RequestKind {
+            SiteIncident::Batch => RequestKind {
                 arrivals: Arrivals::Clients {
                     count: needed as usize,
                     pause: 0.001,
@@ -345,11 +345,11 @@ fn draw_extras(dice: &mut Dice<'_>, cancels: bool) -> Vec<(RequestKind, Success)
 /// Returns backends that are 25 to 70 % busy, or never full.
 fn draw_backends(
     dice: &mut Dice<'_>,
-    incident: Incident,
+    incident: SiteIncident,
     busy: f64,
     cancels: bool,
 ) -> BackendBatch {
-    let least = if incident == Incident::BadBackend {
+    let least = if incident == SiteIncident::BadBackend {
         2
     } else {
         1

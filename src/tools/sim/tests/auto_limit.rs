@@ -1,8 +1,9 @@
-//! The adaptive limit: the scenarios in `benches/scenarios/incidents`, and generated traffic
-//! without an overload.
+//! The adaptive limit: single incidents, the scoreboard, and generated traffic without an overload.
 
 use super::*;
 use crate::rng::{Purpose, Rng};
+use crate::scenario::SiteIncident;
+use crate::scoreboard::SiteComparison;
 
 /// Runs 20 requests a second that take 50 ms, beside the `kinds`. Clients leave after a second.
 fn served(warmup: u32, workers: u32, kinds: &str, more: &str) -> RunResult {
@@ -39,7 +40,8 @@ fn nodes_find_their_limits_alone_and_adapt_to_the_loss_of_one() {
     let more = "[nodes]\ncount = 3\n[[failure]]\nkind = \"node\"\nbackend = 0\nat = \"12s\"";
     let outcome = served(13, 8, &tenant(280, 5), more);
     assert!(outcome.availability() > 0.95, "{}", outcome.availability());
-    assert!(outcome.kinds[0].quantile(0.95) < 0.4);
+    let latency = outcome.kinds[0].quantile(0.95);
+    assert!(latency < 0.4, "{latency}");
 }
 
 #[test]
@@ -57,117 +59,42 @@ fn client_that_leaves_early_does_not_start_a_limit() {
     assert!(outcome.kinds[0].quantile(0.95) < 0.15);
 }
 
-/// Returns the percentages of the measured requests that are served: in all, and in the last 10 s.
-fn shares(scenario: &Scenario, entrant: &Entrant, seeds: std::ops::Range<u64>) -> [f64; 2] {
-    let mut requests = Vec::from_iter(seeds.flat_map(|seed| seen(scenario, entrant, seed).1));
-    requests.retain(|request| scenario.traffic.kinds[request.kind].measured);
-    [0.0, scenario.warmup + scenario.duration - 10.0].map(|from| {
-        let counted = requests.iter().filter(|request| request.arrived >= from);
-        100.0
-            * counted
-                .clone()
-                .filter(|request| request.failed.is_none())
-                .count() as f64
-            / counted.count() as f64
-    })
+#[test]
+fn cache_hits_do_not_hide_a_flood() {
+    let hits = "{ name = 'hits', rate = 60, url = 0, poll = '2ms', measured = false }";
+    let flood = "{ name = 'flood', rate = 140, at = '10s', url = 0, keys = 1, measured = false }";
+    let outcome = served(20, 4, &format!("{hits}, {flood}"), "");
+    assert!(outcome.availability() > 0.95, "{}", outcome.availability());
 }
 
-fn read_text(name: &str) -> String {
+#[test]
+fn retry_storm_after_a_pause_ends() {
+    let retrying = "{ name = 'retrying', rate = 40, retries = 2 }";
+    let pause = "[[failure]]\nkind = 'slow'\nfactor = 0.0001\nat = '5s'\nlasts = '2s'";
+    let outcome = served(25, 4, retrying, pause);
+    assert!(outcome.availability() > 0.95, "{}", outcome.availability());
+}
+
+/// A small sample of `benches/scenarios/scoreboard/limit.toml`, with the bars of the whole.
+#[test]
+#[ignore = "takes a while"]
+fn limit_gains_in_floods_and_does_little_harm_otherwise() {
     let root = env!("CARGO_MANIFEST_DIR");
-    std::fs::read_to_string(format!("{root}/../../../benches/scenarios/{name}.toml")).unwrap()
-}
-
-fn read(name: &str) -> Scenario {
-    load(&read_text(name))
-}
-
-/// The least percentages that each incident must leave with three seeds: in all, and in its last
-/// 10 s.
-const INCIDENTS: [(&str, f64, f64); 29] = [
-    ("flood", 80.0, 99.0),
-    ("flood-static", 80.0, 99.0),
-    ("flood-cache-hits", 80.0, 99.0),
-    ("flood-one-address", 77.0, 99.0),
-    ("crawler", 78.0, 99.0),
-    ("patient-flood", 88.0, 99.0),
-    ("crowd", 57.0, 63.0),
-    ("costly-url", 65.0, 97.0),
-    ("slow-url", 60.0, 97.0),
-    ("slow-urls", 60.0, 97.0),
-    ("leaving", 60.0, 97.0),
-    ("retry-storm", 90.0, 100.0),
-    ("flood-sharing", 60.0, 85.0),
-    ("flood-3-nodes", 75.0, 97.0),
-    ("flood-10-nodes", 65.0, 90.0),
-    ("hung-backend", 99.0, 100.0),
-    ("pauses", 95.0, 90.0),
-    ("slower-8", 95.5, 95.0),
-    ("slower-14", 63.0, 60.0),
-    ("slower-after-pause", 55.0, 99.0),
-    ("slower-backend-hashed", 83.0, 99.0),
-    ("hung-url", 100.0, 100.0),
-    ("hung-url-slow-pages", 96.0, 96.0),
-    ("abandoned-polls", 100.0, 100.0),
-    ("misled-by-losses", 91.0, 95.0),
-    ("misled-by-one-client", 84.0, 92.0),
-    ("misled-by-delay", 51.0, 65.0),
-    ("misled-by-polls", 32.0, 30.0),
-    ("misled-by-parking", 99.0, 99.0),
-];
-
-#[test]
-#[ignore = "takes a while"]
-fn incidents_are_survived() {
-    let mut report = String::new();
-    for (name, overall, at_end) in INCIDENTS {
-        let scenario = read(&format!("incidents/{name}"));
-        let served = shares(&scenario, &scenario.entrants[0], 1..4);
-        if served[0] < overall || served[1] < at_end {
-            report += &format!("\n{name}: {served:.1?}");
+    let path = format!("{root}/../../../benches/scenarios/scoreboard/limit.toml");
+    let scenario = load(&std::fs::read_to_string(path).unwrap());
+    for &incident in &scenario.scoreboard.as_ref().unwrap().incidents {
+        let runs = (1..5).map(|seed| SiteComparison::run(&scenario, incident, seed).unwrap());
+        let runs: Vec<_> = runs.collect();
+        let gain = runs.iter().map(SiteComparison::gain).sum::<f64>() / runs.len() as f64;
+        let gain_min = match incident {
+            SiteIncident::Flood | SiteIncident::FloodMany | SiteIncident::CostlyUrl => 30.0,
+            _ => -1.0,
+        };
+        assert!(gain >= gain_min, "{incident:?}: {gain:.1}");
+        for run in runs {
+            assert!(run.gain() > -20.0 && !run.is_stuck(), "{}", run.site);
+            assert!(incident != SiteIncident::None || run.with.limited_until.is_none());
         }
-    }
-    assert!(report.is_empty(), "{report}");
-}
-
-/// A mean hides the few runs in which the limit caps the victims, or ends too early.
-#[test]
-#[ignore = "takes a while"]
-fn no_run_stays_overloaded() {
-    for (name, seeds) in [
-        ("incidents/slow-urls", 1..13),
-        ("incidents/slow-urls-one-page", 108..109),
-        ("incidents/slow-urls-one-page", 145..146),
-        ("incidents/slow-urls-sharing", 5..6),
-        ("overload/holdout-sharing", 2..3),
-    ] {
-        let scenario = read(name);
-        let entrant = scenario.entrants.iter().find(|other| other.name == "auto");
-        for seed in seeds {
-            let [_, at_end] = shares(&scenario, entrant.unwrap(), seed..seed + 1);
-            assert!(at_end > 90.0, "{name} with seed {seed}: {at_end:.1}");
-        }
-    }
-}
-
-/// Once the backlog is gone, neither a rising cap nor a flood that is tied to one backend may
-/// bring it back.
-#[test]
-#[ignore = "takes a while"]
-fn recovery_lasts() {
-    for (name, policy, seed, recovered, duration) in [
-        ("flood", "maglev", 1, 80.0, 130),
-        ("slow-urls", "maglev", 2, 60.0, 130),
-        ("slow-urls-sharing", "maglev", 27, 280.0, 300),
-        ("slow-urls-sharing", "adaptive", 1, 200.0, 300),
-    ] {
-        let text = read_text(&format!("incidents/{name}"));
-        let own = text.lines().find(|line| line.starts_with("duration"));
-        let keys = format!("duration = '{duration}s'\ngroup.requests_max = 'auto'");
-        let scenario = load(&text.replace(own.unwrap(), &keys));
-        let (_, mut requests) = seen(&scenario, &weir(&scenario, policy), seed);
-        requests.retain(|it| scenario.traffic.kinds[it.kind].measured && it.arrived >= recovered);
-        let lost = requests.iter().filter(|it| it.failed.is_some()).count();
-        assert!(30 * lost < requests.len(), "{name}, {policy}: {lost} lost");
     }
 }
 

@@ -112,9 +112,9 @@ impl World<'_> {
         }
         let working = self.keeps_working(id);
         let group = self.balancers[request.balancer as usize].group();
-        if !group.queue.waiting.is_empty() {
+        if !group.queue().waiting.is_empty() {
             let claim = request.claim(group);
-            group.queue.waiting.client_left(&claim, self.micros());
+            group.queue().waiting.client_left(&claim, self.micros());
         }
         self.abandon_attempt(id);
         self.keep_places(id);
@@ -146,7 +146,10 @@ impl World<'_> {
         {
             let group = self.balancers[request.balancer as usize].group();
             let micros = ((self.now - request.handed) * 1e6) as u64;
-            if group.is_overdue(Some(attempt.backend()), profile, micros, now_micros) {
+            if group
+                .judge()
+                .is_overdue(Some(attempt.backend()), profile, micros, now_micros)
+            {
                 attempt.failed(group, Outcome::Abandoned, now_micros);
             }
             attempt.given_up(group, micros, now_micros);

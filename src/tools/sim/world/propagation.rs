@@ -2,7 +2,7 @@
 //! other by gossip.
 //!
 //! The schedule of probes and the handling of results are weir's own: [`LoadProbeSchedule`],
-//! `Group::record_probe` and `Group::record_remote_load`. Only what lies between them is simulated:
+//! `record_probe` and `record_remote_load` of `BackendJudge`. Only what lies between is simulated:
 //! a backend responds to a probe with its load at that time, and a gossip message has a delay.
 
 use weir_balance::backends::judgement::ProbedLoad;
@@ -65,6 +65,7 @@ impl World<'_> {
                 };
                 balancer
                     .group()
+                    .judge()
                     .record_probe(BackendIndex(backend), load, micros);
             }
         }
@@ -92,6 +93,7 @@ impl World<'_> {
             for (index, (all, own)) in indices.zip(all.iter().zip(own)) {
                 balancer
                     .group()
+                    .judge()
                     .record_remote_load(index, all - own, micros);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use weir_balance::backends::attempt::{AbandonedWork, Affinity};
+use weir_balance::backends::attempt::Affinity;
 use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, WaiterNeeds};
 use weir_balance::table::Group;
@@ -20,7 +20,7 @@ impl Request {
     /// Returns the claim of a client whose address stands for the key of the request.
     pub(super) fn claim(&self, group: &Group) -> Claim {
         let client = Ipv4Addr::from_bits(self.key as u32).into();
-        let fairness = &group.queue.fairness;
+        let fairness = &group.queue().fairness;
         let claim = fairness.claim_of_client(Some(client), Priority::Normal);
         self.attempts
             .profile()
@@ -38,7 +38,7 @@ impl Request {
         SubqueueId {
             backend: self.attempts.awaited_backend(group, &self.affinity()),
             is_throttled: group.throttles(self.attempts.profile()),
-            ..SubqueueId::new(group.slot)
+            ..SubqueueId::new(group.slot())
         }
     }
 }
@@ -48,7 +48,7 @@ impl World<'_> {
     pub(super) fn must_wait(&self, id: u32) -> bool {
         let request = &self.requests[id as usize];
         let group = self.balancers[request.balancer as usize].group();
-        let queue = &group.queue.waiting;
+        let queue = &group.queue().waiting;
         queue.is_contended()
             && (queue.has_subqueue(request.subqueue(group))
                 || queue.is_capped(&request.claim(group)))
@@ -59,7 +59,7 @@ impl World<'_> {
         let now_micros = self.micros();
         let request = &mut self.requests[id as usize];
         let group = self.balancers[request.balancer as usize].group();
-        let limits = &group.queue.limits;
+        let limits = &group.queue().limits;
         let ticket_request = TicketRequest {
             subqueue: request.subqueue(group),
             url: UrlName::default(),
@@ -68,7 +68,7 @@ impl World<'_> {
             order: limits.order.unwrap_or(QueueOrder::Auto),
             now_micros,
         };
-        let queue = &group.queue.waiting;
+        let queue = &group.queue().waiting;
         let (length_max, timeout) = if group.waits_patiently(request.attempts.profile()) {
             (u32::MAX, self.timeout)
         } else {
@@ -110,8 +110,8 @@ impl World<'_> {
             balancer.upkeep.hold(permits);
         }
         if keeps_working {
+            let end = self.now + work.wait_max().as_secs_f64();
             request.abandoned = Some(work);
-            let end = self.now + AbandonedWork::HELD_MAX.as_secs_f64();
             self.events.add(end, Event::WorkExpires(id, request.number));
         } else {
             balancer.upkeep.hold(work);

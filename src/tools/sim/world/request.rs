@@ -77,7 +77,7 @@ impl World<'_> {
             request.attempts.sent(group, local, &attempt, micros);
             let worker = WorkerId(request.worker);
             if self.backends[index.index()].behaviour == Behaviour::Crashed {
-                let stats = &group.backends[index.index()].stats;
+                let stats = &group.backends()[index.index()].stats;
                 stats.for_worker(worker).connect_failures.inc();
                 let mut guard = AttemptGuard::for_request(attempt, group, worker, profile, micros);
                 guard.failed(group, Outcome::Failed(FailureKind::Connect), micros);
@@ -99,7 +99,7 @@ impl World<'_> {
                     .count_in_flight(group, index, Some(profile));
             }
             request.met = self.present[index.index()];
-            group.succeeded(index, Shown::Connected);
+            group.judge().succeeded(index, Shown::Connected);
             self.hand(id, index.index());
             return Ok(());
         }
@@ -136,7 +136,7 @@ impl World<'_> {
         let ask = AttemptRequest {
             group,
             now_micros,
-            retries_max: group.retries_max,
+            retries_max: group.attempts().retries_max,
             text: None,
             affinity: request.affinity(),
             has_idle: &|_| false,
@@ -248,12 +248,10 @@ impl World<'_> {
         self.reports.note(index.index(), request.met, took);
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
-        if self.balancers[balancer].counts {
-            let stats = group.backends[index.index()].stats.for_worker(worker);
-            stats.requests.inc(status);
-            stats.latency.record_micros(latency);
-        }
-        if group.retry.retries_status(status) {
+        let stats = group.backends()[index.index()].stats.for_worker(worker);
+        stats.requests.inc(status);
+        stats.latency.record_micros(latency);
+        if group.retry().retries_status(status) {
             attempt.failed(group, Outcome::from_status(status), micros);
             self.leave(id);
             self.show(id, index, Shown::from_status(status));
@@ -308,11 +306,11 @@ impl World<'_> {
         };
         let table = self.balancers[balancer].table();
         let group = &table.groups[0];
-        let stats = group.backends[index.index()].stats.for_worker(worker);
+        let stats = group.backends()[index.index()].stats.for_worker(worker);
         stats.faults[Fault::UpstreamTimeout as usize].inc();
         self.leave(id);
         self.show(id, index, Shown::NoResponse);
-        if group.retry.retries_after_reset() && group.retry.per_try_timeout.is_some() {
+        if group.retry().retries_after_reset() && group.retry().per_try_timeout.is_some() {
             self.retry(id, index, Fault::UpstreamTimeout)
         } else {
             self.over(id, Some(Failed::TimedOut))
@@ -370,6 +368,7 @@ impl World<'_> {
     /// Records what an attempt has shown about a backend.
     pub(super) fn show(&mut self, id: u32, index: BackendIndex, shown: Shown) {
         let now = self.moment();
+        let micros = self.micros();
         let client = self.profile(id).client;
         let request = &mut self.requests[id as usize];
         let worker = WorkerId(request.worker);
@@ -380,11 +379,12 @@ impl World<'_> {
         }
         let table = balancer.table();
         let group = &table.groups[0];
-        let Some(attempt) = &mut request.attempt else {
+        if request.attempt.is_none() {
             return;
-        };
-        let probe = attempt.probe_mut();
-        let report = group.record_result(index, worker, shown, || client, probe);
+        }
+        let report = group
+            .judge()
+            .record_result(index, worker, shown, || client, micros);
         if let Some(report) = report {
             balancer.tracker.reported(report, now);
         }

@@ -6,6 +6,7 @@ use weir_balance::backends::availability::ExchangeResult as Shown;
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
 use weir_health::tracker::TICK;
+use weir_state::LimitPhase;
 use weir_telemetry::outcome::FailureKind;
 
 use super::propagation::sums;
@@ -248,11 +249,10 @@ impl World<'_> {
         let now = self.moment();
         let now_micros = self.micros();
         for balancer in &mut self.balancers {
-            if let Some(limit) = &balancer.group().auto_limit {
-                limit.advance(now_micros);
-                if limit.active().is_some() {
-                    self.outcome.limited_until = Some(self.now);
-                }
+            let group = balancer.group();
+            let status = group.auto_limit().status(group, now_micros);
+            if status.is_some_and(|status| status.phase != LimitPhase::Behind) {
+                self.outcome.limited_until = Some(self.now);
             }
             for check in balancer.tracker.turn(now) {
                 // A new registry numbers the backends in their order, so a slot is an index here.

@@ -21,7 +21,8 @@ impl World<'_> {
     /// Lets the nodes exchange their numbers of requests, in one tick of each second.
     pub(super) fn divide_among_zones(&mut self) {
         let tick = TICK.as_secs_f64();
-        if !self.balancers[0].group().has_zones() || (self.now + tick / 2.0).fract() > tick {
+        if !self.balancers[0].group().policy().has_zones() || (self.now + tick / 2.0).fract() > tick
+        {
             return;
         }
         let zones = (0..self.entrant.nodes.zones)
@@ -36,7 +37,7 @@ impl World<'_> {
             *requests.entry(zone).or_default() += u64::from(balancer.recent.count());
         }
         for (balancer, zone) in self.balancers.iter().zip(zones) {
-            balancer.group().divide_among_zones(zone, &requests);
+            balancer.group().zones().divide(zone, &requests);
         }
     }
 }

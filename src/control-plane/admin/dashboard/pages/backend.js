@@ -174,7 +174,7 @@ function factsOf(known) {
       "Ejections",
       ejection.times > 0 &&
         `${ejection.times}` +
-          (known.ejected_until_ms ? `, until ${clock(known.ejected_until_ms)}` : ""),
+          (known.ejected_until_ms ? `, next probe ${clock(known.ejected_until_ms)}` : ""),
     ],
     [
       "Next check",
@@ -190,8 +190,7 @@ function factsOf(known) {
     ],
     [
       "Group",
-      known.group_panics &&
-        "in panic mode: too few backends are healthy, so ejected ones are used as well",
+      known.group_panics && "in panic mode: no backend works, so ejected ones are used as well",
     ],
     [
       "Responses",

@@ -87,10 +87,10 @@ fn backend_names(table: &Table, counted: &SketchSummary) -> HashMap<[u8; 16], St
     let keys: HashSet<&[u8]> = counted.keys().map(|(key, _)| key).collect();
     let mut names = HashMap::new();
     for group in table.whole_groups() {
-        for backend in &group.backends {
+        for backend in group.backends() {
             let key = backend_key(backend.slot, backend.identity);
             if keys.contains(&key[..]) {
-                names.insert(key, format!("{}/{}", group.name, backend.id));
+                names.insert(key, format!("{}/{}", group.name(), backend.id));
             }
         }
     }

@@ -94,7 +94,10 @@ async fn respond(
         let snapshot = sources.node.handle.snapshot();
         let table = sources.table();
         let charging = budget.run(move |budget| {
-            let backends: usize = table.whole_groups().map(|group| group.backends.len()).sum();
+            let backends: usize = table
+                .whole_groups()
+                .map(|group| group.backends().len())
+                .sum();
             let objects = Footprint::new(&snapshot.document).table_bytes() / 2;
             budget.charge(0, objects + BACKEND_BYTES * backends as u64)
         });

@@ -114,7 +114,7 @@ fn map_entries(table: &Table, rule: &ShardRule, keys: Vec<String>) -> Result<Vec
     }
     let entries = keys.into_iter().filter_map(|key| {
         let group = table.group(rule.owner(key.as_bytes())?);
-        Some(json!({"key": [key], "group": &*group.name}))
+        Some(json!({"key": [key], "group": group.name()}))
     });
     Ok(entries.collect())
 }

@@ -308,7 +308,7 @@ impl NewHold {
         (hold.id == self.id).then(|| ConfirmedHold {
             path: format!("{}/holds/{}", self.path, self.key),
             id: self.id,
-            group: group.map(|group| table.group(group).name.to_string()),
+            group: group.map(|group| table.group(group).name().to_string()),
         })
     }
 

@@ -235,7 +235,7 @@ impl MeasuredRule {
 
     fn placed_in(&self, key: &[u8]) -> Option<String> {
         let entry = self.rule.function.hashed()?.exception(key)?;
-        Some(self.table.group(entry.group).name.to_string())
+        Some(self.table.group(entry.group).name().to_string())
     }
 
     fn placed(&self, key: &[u8]) -> Option<&'static str> {

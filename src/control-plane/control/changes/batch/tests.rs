@@ -210,7 +210,7 @@ async fn hundred_changes_of_many_clients_need_few_epochs() {
 /// their table.
 fn state_and_table(control: &Control) -> (BackendState, Epoch) {
     let view = control.handle.view.load_full().unwrap();
-    let backend = &view.table.groups[0].backends[0];
+    let backend = &view.table.groups[0].backends()[0];
     (backend.standing.word().state(), view.table.epoch)
 }
 
@@ -262,7 +262,7 @@ async fn table_that_takes_a_backend_out_never_uses_it() {
         let handle = control.handle.clone();
         let in_table = || {
             let view = handle.view.load_full().unwrap();
-            view.table.groups[0].backends.last().unwrap().clone()
+            view.table.groups[0].backends().last().unwrap().clone()
         };
         let (old, before) = (in_table(), handle.snapshot().epoch);
 

@@ -199,7 +199,7 @@ async fn backend_drained_at_another_node_drains_here_without_a_new_table() {
     let made = store.elsewhere(vec![(key.clone(), Some(record))]).await;
     until(&mut node.control, made.epoch()).await;
     let view = node.control.handle.view.load_full().unwrap();
-    let mut backends = view.table.groups[0].backends.iter();
+    let mut backends = view.table.groups[0].backends().iter();
     let drained = backends
         .find(|backend| key.ends_with(&*backend.id))
         .unwrap();

@@ -91,7 +91,7 @@ async fn run(seed: u64) -> BTreeSet<ChangeKind> {
 /// Returns the slots of all listeners and backends, to which their state belongs.
 fn slots(table: &Table) -> (BTreeSet<ListenerSlot>, BTreeSet<BackendSlot>) {
     let listeners = table.listeners.iter().flatten();
-    let backends = table.groups.iter().flat_map(|group| &group.backends);
+    let backends = table.groups.iter().flat_map(|group| group.backends());
     (
         listeners.map(|listener| listener.slot).collect(),
         backends.map(|backend| backend.slot).collect(),
@@ -294,7 +294,7 @@ fn response(table: &Table, listener: &Listener, request: &HypotheticalRequest) -
     let rules: Vec<_> = explanation.rulings.iter().map(|rule| &rule.rule).collect();
     let previous_owner = explanation
         .previous
-        .map(|owner| &table.group(owner.group).name);
+        .map(|owner| table.group(owner.group).name());
     format!(
         "{route:?} {rules:?} {previous_owner:?} {outcome} {:?} {:?} {:?} {:?}",
         explanation.access, explanation.response, explanation.changes, explanation.handling
@@ -304,11 +304,15 @@ fn response(table: &Table, listener: &Listener, request: &HypotheticalRequest) -
 /// Describes the backends of a group, and the choice among them if that depends on the request.
 fn backends(group: &Group, choice: &BackendChoice) -> String {
     let backends: Vec<_> = group
-        .backends
+        .backends()
         .iter()
         .zip(&choice.candidates)
         .map(|(backend, candidate)| (&backend.id, &backend.address, backend.weight, candidate.can))
         .collect();
     let pick = choice.hash.map(|_| choice.pick);
-    format!("{} {:?} {backends:?} {pick:?}", group.name, group.required)
+    format!(
+        "{} {:?} {backends:?} {pick:?}",
+        group.name(),
+        group.required()
+    )
 }

@@ -13,7 +13,7 @@ impl World {
     }
 
     fn member(&self, at: usize) -> &TrackedBackend {
-        &self.tracker.table.backends[&self.group().backends[at].slot]
+        &self.tracker.table.backends[&self.group().backends()[at].slot]
     }
 
     fn agent_keys(&self) -> Vec<u64> {

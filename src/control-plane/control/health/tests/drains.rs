@@ -84,7 +84,7 @@ fn an_agent_that_drains_its_backend_lets_go_in_time_too() {
     let mut world = World::new(&group);
     world.pass(at(1), |_| true);
     let says = |world: &mut World, line: &str| {
-        let backend = &world.group().backends[0];
+        let backend = &world.group().backends()[0];
         let (slot, address) = (backend.slot, backend.address.clone());
         let asking =
             |member: &mut TrackedBackend| member.agent.as_mut().unwrap().is_in_flight = true;

@@ -16,7 +16,7 @@ const CHECK: &str = "[group.check]\npath = \"/\"\ninterval = \"1m\"\n";
 impl World {
     /// Returns for each backend whether it is open (o), held (h) or down (-).
     fn gates(&self) -> String {
-        (0..self.group().backends.len())
+        (0..self.group().backends().len())
             .map(|at| match self.standing(at) {
                 Availability {
                     available: false, ..
@@ -41,20 +41,20 @@ impl World {
     /// Puts a request into the queue.
     pub(super) fn enqueue(&self, wakeups: &Wakeups) -> Ticket {
         let request = TicketRequest {
-            subqueue: SubqueueId::new(self.group().slot),
+            subqueue: SubqueueId::new(self.group().slot()),
             waiter: Waiter::Client(Key::new(1, 0)),
             claim: Claim::anonymous(Priority::Normal),
             url: UrlName::default(),
             order: QueueOrder::Auto,
             now_micros: 0,
         };
-        let ticket = self.group().queue.waiting.enter(request, wakeups, 1);
+        let ticket = self.group().queue().waiting.enter(request, wakeups, 1);
         ticket.unwrap()
     }
 
     fn end_check(&mut self, at: usize, result: Result<(), HealthReason>) {
         self.tracker.turn(self.now);
-        let Backend { slot, address, .. } = self.group().backends[at].clone();
+        let Backend { slot, address, .. } = self.group().backends()[at].clone();
         let result = result.map(|()| Duration::ZERO);
         self.tracker.checked(slot, address, &result, self.now);
     }
@@ -66,12 +66,12 @@ fn group_opens_as_soon_as_all_backends_have_a_result() {
     world.end_check(0, Ok(()));
     world.end_check(1, Err("status 503".into()));
     assert_eq!(world.gates(), "h-h");
-    assert!(world.group().standing.awaits_checks());
+    assert!(world.group().standing().awaits_checks());
     world.end_check(2, Ok(()));
     assert_eq!(world.gates(), "o-o");
-    assert!(world.group().standing.awaits_checks(), "one may be late");
+    assert!(world.group().standing().awaits_checks(), "one may be late");
     world.hang(TICK);
-    assert!(!world.group().standing.awaits_checks());
+    assert!(!world.group().standing().awaits_checks());
 }
 
 /// With the queue off, a request behind one that was held would otherwise be rejected.
@@ -91,14 +91,14 @@ fn requests_may_wait_until_those_that_were_held_have_left_the_queue_but_not_for_
         world.end_check(0, Ok(()));
         world.hang(2 * TICK);
         assert_eq!(world.gates(), if is_added { "oo" } else { "o" });
-        assert!(world.group().standing.awaits_checks());
+        assert!(world.group().standing().awaits_checks());
         if leaves {
             drop(ticket);
             world.hang(TICK);
         } else {
             world.hang(SECOND);
         }
-        assert!(!world.group().standing.awaits_checks());
+        assert!(!world.group().standing().awaits_checks());
     }
 }
 
@@ -186,7 +186,7 @@ fn replica_is_told_from_a_dead_backend() {
     world.end_check(1, Err("status 503".into()));
     world.end_check(2, Err(HealthReason::REFUSED));
     let table = &world.tracker.table;
-    let group = &table.groups[&world.group().slot];
+    let group = &table.groups[&world.group().slot()];
     let roles = Vec::from_iter(table.backends.values().map(|backend| backend.role(group)));
     assert_eq!(
         roles,
@@ -197,7 +197,7 @@ fn replica_is_told_from_a_dead_backend() {
 #[test]
 fn failover_neither_uses_nor_passes_over_a_backend_without_a_result() {
     let failover = format!("policy = \"failover\"\n{CHECK}");
-    let active = |world: &World| Some(world.group().active_backend()?.address.port());
+    let active = |world: &World| Some(world.group().tiers().active_backend()?.address.port());
     let mut world = World::new(&format!("{THREE}{failover}"));
     world.end_check(1, Ok(()));
     world.hang(4 * SECOND);

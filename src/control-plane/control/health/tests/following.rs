@@ -9,14 +9,17 @@ use crate::tests::changing_tables::{ChangingConfig, share_unchanged};
 fn state_of(world: &World) -> (Vec<String>, Moment) {
     let table = world.table.as_ref().unwrap();
     let backends = table.whole_groups().flat_map(|group| {
-        let panicking = group.standing.is_panicking();
-        group.backends.iter().map(move |it| (group, it, panicking))
+        let panicking = group.standing().is_panicking();
+        group
+            .backends()
+            .iter()
+            .map(move |it| (group, it, panicking))
     });
     let states = backends.map(|(group, backend, panicking)| {
         let member = &world.tracker.table.backends[&backend.slot];
         let (word, status) = (backend.standing.get(), member.shown_status());
         let due = member.check.as_ref().map(|check| check.probe.due());
-        let (group, id) = (&group.name, &backend.id);
+        let (group, id) = (group.name(), &backend.id);
         format!("{group}/{id} {word:?} {status:?} {due:?} panic: {panicking}")
     });
     (states.collect(), world.tracker.next())
@@ -47,7 +50,10 @@ fn simulated_changes_have_the_same_effect_if_only_changed_groups_are_looked_into
             assert_eq!(checks[0], checks[1], "{text}");
             assert_eq!(state_of(&worlds[0]), state_of(&worlds[1]), "{text}");
             let table = worlds[1].table.as_ref().unwrap();
-            let backends: usize = table.whole_groups().map(|group| group.backends.len()).sum();
+            let backends: usize = table
+                .whole_groups()
+                .map(|group| group.backends().len())
+                .sum();
             assert_eq!(worlds[1].tracker.table.backends.len(), backends);
         }
     });

@@ -26,7 +26,7 @@ impl World {
     }
 
     pub(super) fn keys(&self) -> Vec<u64> {
-        let backends = self.group().backends.iter();
+        let backends = self.group().backends().iter();
         let seat = |slot| {
             self.tracker.table.backends[&slot]
                 .check
@@ -40,7 +40,7 @@ impl World {
     }
 
     fn page(&self, at: usize) -> serde_json::Value {
-        let member = &self.tracker.table.backends[&self.group().backends[at].slot];
+        let member = &self.tracker.table.backends[&self.group().backends()[at].slot];
         serde_json::to_value(pages::observers(&self.tracker, member)).unwrap()
     }
 }
@@ -71,7 +71,7 @@ fn single_node_checks_all_backends_itself() {
     world.pass(3 * SECOND, |address| !is_second(address));
     assert_eq!(world.status(0), HealthStatus::Up);
     assert_eq!(world.status(1), HealthStatus::Down);
-    let reason = world.tracker.table.backends[&world.group().backends[1].slot]
+    let reason = world.tracker.table.backends[&world.group().backends()[1].slot]
         .record
         .judgement();
     assert_eq!(reason.reason, HealthReason::REFUSED);
@@ -121,7 +121,7 @@ fn majority_of_checking_nodes_decides_and_dissent_is_flagged() {
     observing.hear_in_test(&others, &[FindingsMessage::Pull { version: 9 }, more]);
     world.pass(SECOND, |_| true);
     assert_eq!(world.status(0), HealthStatus::Down);
-    let judged = world.tracker.table.backends[&world.group().backends[0].slot]
+    let judged = world.tracker.table.backends[&world.group().backends()[0].slot]
         .record
         .judgement();
     assert_eq!(judged.reason.text, "refused (2 of 3 observers)");
@@ -180,78 +180,31 @@ fn check_verdict_survives_a_takeover() {
 }
 
 #[test]
-fn ejection_by_another_node_is_followed_unless_the_backend_responds_here() {
-    let group = format!("{THREE}outlier = {{ max_ejection_percent = 100 }}\n{CHECK}");
-    let (mut world, observing) = World::sharing_of(3, &group);
-    let slots: Vec<_> = world.group().backends.iter().map(|it| it.slot).collect();
-    let keys = slots.iter().map(|slot| {
-        let member = &world.tracker.table.backends[slot];
-        member.passive.shared.assignment.unwrap().key
-    });
-    let keys: Vec<u64> = keys.collect();
-    let failed = Finding::Down("consecutive_5xx".into());
-    observing.hear_in_test(&[node("a")], &[says(&keys[..2], &failed)]);
-    world.pass(SECOND / 100, |_| true);
-    world.count(0, 200, 1);
-    world.pass(SECOND / 2, |_| true);
+fn ejection_by_another_node_is_evidence_but_never_copied() {
+    let (mut world, observing) = World::sharing_of(3, &format!("{THREE}check = false\n"));
+    let slot = world.group().backends()[0].slot;
+    let key = world.tracker.table.backends[&slot]
+        .passive
+        .assignment
+        .unwrap()
+        .key;
+    let failed = Finding::Down("consecutive_connect_failures".into());
+    observing.hear_in_test(&[node("a")], &[says(&[key], &failed)]);
+    world.pass(5 * SECOND, |_| true);
     assert_eq!(world.status(0), HealthStatus::Up);
-    let disputed = |world: &World| {
-        let member = &world.tracker.table.backends[&slots[0]];
-        member.passive.shared.disputed().map(str::to_owned)
-    };
-    assert!(world.is_ejected(1) && !world.is_ejected(2));
-    let why = &world.tracker.table.backends[&slots[1]]
-        .record
-        .judgement()
-        .reason;
-    assert_eq!(why.text, "consecutive_5xx on a");
-    assert_eq!(
-        observing.own(keys[1]),
-        Finding::Unknown,
-        "an ejection by another node is no finding of this one"
-    );
-    assert_eq!(disputed(&world).as_deref(), Some("consecutive_5xx on a"));
-    // A single failure proves nothing.
-    for status in [200, 200, 500] {
-        world.count(0, status, 1);
+    let disputed = world.tracker.table.backends[&slot].passive.disputed();
+    assert_eq!(disputed.unwrap().text, "consecutive_connect_failures on a");
+    assert_eq!(observing.own(key), Finding::Unknown);
+    for is_ejected in [false, true] {
+        world.serve(0, ExchangeResult::ConnectFailed, 1);
+        assert_eq!(world.is_ejected(0), is_ejected, "two instead of three");
     }
-    world.pass(SECOND / 2, |_| true);
-    assert!(!world.is_ejected(0) && disputed(&world).is_some());
-    world.count(0, 500, 1);
-    world.pass(SECOND / 2, |_| true);
-    assert!(world.is_ejected(0) && disputed(&world).is_none());
-    let readmitted = FindingsMessage::Page {
-        from: 2,
-        to: 3,
-        entries: vec![(keys[1], None)],
-    };
-    observing.hear_in_test(&[node("a")], &[readmitted]);
-    world.pass(SECOND / 100, |_| true);
-    assert!(!world.is_ejected(1) && world.is_ejected(0));
-    // An ejection by this node becomes a finding for the other nodes.
-    world.eject(2, EjectionCause::ServerFailures);
-    world.pass(SECOND / 2, |_| true);
-    assert_eq!(observing.own(keys[2]), failed);
-}
-
-#[test]
-fn quiet_node_keeps_a_backend_that_another_node_cannot_reach() {
-    for cause in [
-        "consecutive_broken_responses",
-        "consecutive_connect_failures",
-        "consecutive_no_response",
-        "success_rate",
-    ] {
-        let (mut world, observing) = World::sharing_of(3, &format!("{THREE}check.kind = 'none'\n"));
-        let backend = &world.tracker.table.backends[&world.group().backends[0].slot];
-        let key = backend.passive.shared.assignment.unwrap().key;
-        observing.hear_in_test(&[node("a")], &[says(&[key], &Finding::Down(cause.into()))]);
-        world.pass(SECOND, |_| true);
-        assert!(!world.is_ejected(0), "{cause}");
-        world.count(0, 500, 1);
-        world.pass(SECOND / 2, |_| true);
-        assert!(world.is_ejected(0), "{cause}: one failure here is enough");
-    }
+    world.pass(SECOND, |_| true);
+    assert_eq!(observing.own(key), failed);
+    world.serve(0, ExchangeResult::Connected, 1);
+    world.pass(SECOND, |_| true);
+    assert_eq!(world.status(0), HealthStatus::Up);
+    assert_eq!(observing.own(key), Finding::Unknown);
 }
 
 /// Returns the backends of the relayed heartbeats, and whether each is reported as silent.

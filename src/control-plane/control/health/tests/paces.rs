@@ -49,7 +49,7 @@ fn a_failed_connect_of_traffic_is_looked_into_at_once() {
     let mut world = World::new(&format!("{THREE}{PACES}"));
     checks(&mut world, 220 * SECOND, MILLI);
     let due = |world: &World| {
-        let slot = world.group().backends[1].slot;
+        let slot = world.group().backends()[1].slot;
         world.tracker.table.backends[&slot]
             .check
             .as_ref()
@@ -60,14 +60,14 @@ fn a_failed_connect_of_traffic_is_looked_into_at_once() {
     while due(&world) < world.now + 5 * SECOND {
         checks(&mut world, SECOND, MILLI);
     }
-    let stats = world.group().backends[1].stats.clone();
+    let stats = world.group().backends()[1].stats.clone();
     stats
         .for_worker(weir_base::id::WorkerId(0))
         .connect_failures
         .inc();
     world
         .group()
-        .standing
+        .standing()
         .count(WorkerId(0), ExchangeResult::ConnectFailed);
     checks(&mut world, TICK, MILLI);
     assert!(due(&world) <= world.now + SECOND);

@@ -66,7 +66,7 @@ fn node_keeps_the_backends_that_it_reaches_although_their_observers_do_not() {
     );
     world.pass(SECOND, |address| !is_second(address));
     assert_eq!(world.status(1), HealthStatus::Down);
-    let first = &world.tracker.table.backends[&world.group().backends[0].slot];
+    let first = &world.tracker.table.backends[&world.group().backends()[0].slot];
     assert_eq!(first.record.history().count(), 0, "it was never down");
     assert_eq!(observing.own(world.keys()[0]), Finding::Up);
 
@@ -122,7 +122,16 @@ fn node_replaces_a_primary_only_with_a_majority_of_the_nodes() {
             observing.await_registrations();
         }
         world.pass(4 * SECOND, is_second);
-        assert_eq!(world.group().active_backend().unwrap().address.port(), port);
+        assert_eq!(
+            world
+                .group()
+                .tiers()
+                .active_backend()
+                .unwrap()
+                .address
+                .port(),
+            port
+        );
         assert_eq!(
             world.tracker.failovers().retired().count(),
             usize::from(has_majority)
@@ -138,14 +147,22 @@ fn failover_sees_the_order_and_the_states_of_a_change_together() {
             .join(", ");
         format!("policy = 'failover'\nfailback = '{failback}'\nbackend = [{backends}]\n{CHECK}")
     };
-    let active = |world: &World| world.group().active_backend().unwrap().address.port();
+    let active = |world: &World| {
+        world
+            .group()
+            .tiers()
+            .active_backend()
+            .unwrap()
+            .address
+            .port()
+    };
     let first = [(9001, "ready"), (9002, "ready")];
 
     let mut world = World::new(&group("0s", first));
     world.pass(SECOND, |_| true);
-    let before = world.group().standing.failover().get();
+    let before = world.group().standing().failover().get();
     world.publish(&group("0s", [(9002, "maint"), (9001, "ready")]));
-    assert_eq!(world.group().standing.failover().get(), before);
+    assert_eq!(world.group().standing().failover().get(), before);
 
     let mut world = World::new(&group("none", first));
     world.pass(SECOND, |_| true);
@@ -160,9 +177,9 @@ fn node_that_stands_back_uses_no_primary_until_it_has_a_majority() {
     let in_use = |world: &World| {
         let group = world.group();
         group
-            .backends
+            .backends()
             .iter()
-            .filter(|backend| !group.is_inactive(backend))
+            .filter(|backend| !group.tiers().is_inactive(backend))
             .count()
     };
     world.pass(SECOND, |_| true);
@@ -194,10 +211,10 @@ fn node_that_may_be_isolated_begins_with_no_primary_also_after_an_upgrade() {
         world.publish(&format!("policy = 'failover'\n{THREE}{CHECK}"));
         world.tracker.restore(&known, world.now);
         world.pass(2 * SECOND, |_| true);
-        assert!(world.group().active_backend().is_none());
+        assert!(world.group().tiers().active_backend().is_none());
         observing.require_majority(false);
         world.pass(SECOND, |_| true);
-        assert!(world.group().active_backend().is_some());
+        assert!(world.group().tiers().active_backend().is_some());
     }
 }
 
@@ -237,7 +254,7 @@ fn node_that_checks_no_backend_itself_does_so_once_it_cannot_connect() {
     world.hear_others(&observing, 30, &Finding::Up, false);
     assert_eq!(world.pass(5 * SECOND, |_| true), 0);
     let fail = |world: &World| {
-        for backend in &world.group().backends {
+        for backend in world.group().backends() {
             backend.stats.for_worker(WorkerId(0)).connect_failures.inc();
         }
     };

@@ -7,8 +7,12 @@
 
 use proptest::prelude::*;
 use weir_balance::backends::availability::AvailabilityBits;
+use weir_balance::backends::judgement::{AttemptProgress, RequestProfile};
+use weir_base::decision::SelectionReason;
+use weir_base::id::BackendIndex;
 use weir_document::{ObjectPath, Operation, Section};
 use weir_fixtures::simulated::sweep_size;
+use weir_telemetry::outcome::Outcome;
 
 use super::*;
 
@@ -26,8 +30,7 @@ enum Step {
     Operator(&'static str),
     Pass(u64),
     Passed,
-    Suspended(EjectionCause),
-    Tried(bool),
+    Ejected(EjectionCause),
     Verdict(bool),
 }
 
@@ -55,8 +58,7 @@ fn step() -> impl Strategy<Value = Step> {
         1 => prop::sample::select(vec!["ready", "drain", "maint"]).prop_map(Step::Operator),
         6 => (1_u64..20_000).prop_map(Step::Pass),
         1 => Just(Step::Passed),
-        2 => prop::sample::select(causes.to_vec()).prop_map(Step::Suspended),
-        3 => any::<bool>().prop_map(Step::Tried),
+        2 => prop::sample::select(causes.to_vec()).prop_map(Step::Ejected),
         1 => any::<bool>().prop_map(Step::Verdict),
     ]
 }
@@ -64,13 +66,10 @@ fn step() -> impl Strategy<Value = Step> {
 const MEMBER: usize = 1;
 
 /// Returns the settings of the tested group.
-fn lines(check: &str, trials: u32) -> String {
+fn lines(check: &str) -> String {
     format!(
         "[group.check]\nkind = {check:?}\ninterval = \"1s\"\nslow_start = \"5s\"\n\
          heartbeat_timeout = \"4s\"\n[group.agent]\nport = 9777\ninterval = \"1s\"\n\
-         [group.outlier]\nbase_ejection_time = \"2s\"\nmax_ejection_time = \"20s\"\n\
-         interval = \"3s\"\n\
-         half_open_requests = {trials}\npanic_threshold = 0\n\
          [group.breaker]\nerror_volume = 10\nopen_time = \"2s\"\nopen_max = \"30s\"\n\
          group_error_percent = 0\n"
     )
@@ -157,7 +156,7 @@ impl Model {
     }
 
     fn word(&self) -> AvailabilityBits {
-        self.world.group().backends[MEMBER].standing.word()
+        self.world.group().backends()[MEMBER].standing.word()
     }
 
     fn act(&mut self, step: Step) {
@@ -179,16 +178,11 @@ impl Model {
                 let source = HealthSource::Verdict;
                 self.world.tracker.readmit("app", "b9002", source, now);
             }
-            Step::Suspended(cause) => {
-                // Ejects the backend as a worker does: within the maximum ejection percentage, and
-                // only if it is not ejected yet.
-                let group = self.world.group();
-                let done = group.eject(weir_base::id::BackendIndex(MEMBER as u32));
-                if done == weir_balance::backends::judgement::outlier::EjectionResult::Done {
+            Step::Ejected(cause) => {
+                if !self.word().is_ejected() {
                     self.world.eject(MEMBER, cause);
                 }
             }
-            Step::Tried(passed) => self.try_one(passed),
             Step::Verdict(failed) => {
                 self.failed = failed;
                 self.publish();
@@ -206,7 +200,7 @@ impl Model {
             _ => {}
         }
         let world = &mut self.world;
-        let backend = &world.table.as_ref().unwrap().groups[0].backends[MEMBER];
+        let backend = &world.table.as_ref().unwrap().groups[0].backends()[MEMBER];
         let (slot, address) = (backend.slot, backend.address.clone());
         // Begin a poll, because a reply without one is ignored. If a poll is in flight already, the
         // reply ends that.
@@ -235,18 +229,21 @@ impl Model {
         self.healthy = Some((healthy, now));
     }
 
-    /// Sends one request as a half-open probe, if one is permitted.
-    fn try_one(&mut self, passed: bool) {
+    /// Lets the backend serve a request.
+    fn serve_probe(&self) {
         let group = self.world.group();
-        let backend = &group.backends[MEMBER];
-        if backend.standing.is_ejected() && backend.standing.take_half_open_permit().spend() {
-            let report = HealthReport::Probed {
-                backend: backend.slot,
-                passed,
-            };
-            let now = self.world.now;
-            self.world.tracker.reported(report, now);
-        }
+        let index = BackendIndex(MEMBER as u32);
+        let now = self.world.micros();
+        let profile = RequestProfile {
+            class: 0.into(),
+            client: 1.into(),
+            is_repeatable: true,
+        };
+        let reason = SelectionReason::Policy;
+        let mut attempt = AttemptProgress::begin(group, index, WorkerId(0), profile, reason, now);
+        attempt.responded(group, index, Outcome::Served, 0, now);
+        attempt.completed(group, index, 0, now);
+        attempt.end(group, index);
     }
 
     fn pass(&mut self, time: Duration) {
@@ -281,14 +278,15 @@ impl Model {
             BackendState::Ready
         };
         prop_assert_eq!(word.state(), wished);
-        let member = &self.world.tracker.table.backends[&self.world.group().backends[MEMBER].slot];
+        let member =
+            &self.world.tracker.table.backends[&self.world.group().backends()[MEMBER].slot];
         let up = word.is_up() && wished == BackendState::Ready;
         prop_assert_eq!(
             member.status() == HealthStatus::Up,
             up && !self.failed,
             "pages and workers agree"
         );
-        prop_assert_eq!(word.is_ejected(), !member.passive.circuit.is_closed());
+        prop_assert_eq!(word.is_ejected(), member.passive.cause().is_some());
         Ok(())
     }
 
@@ -303,10 +301,10 @@ impl Model {
         self.failed = false;
         self.publish();
         // Long enough for the longest open time of a breaker, twice the longest check interval,
-        // half-open probes and slow start.
+        // probes and slow start.
         for _ in 0..130 {
             self.beat(true);
-            self.try_one(true);
+            self.serve_probe();
             self.pass(SECOND);
         }
     }
@@ -317,10 +315,9 @@ proptest! {
     #[test]
     fn no_backend_stays_out_for_ever_or_in_against_a_source(
         check in prop::sample::select(vec!["none", "tcp", "http"]),
-        trials in 0_u32..3,
         steps in prop::collection::vec(step(), 1..60),
     ) {
-        let mut model = Model::new(lines(check, trials));
+        let mut model = Model::new(lines(check));
         for step in steps {
             model.act(step);
             model.check()?;

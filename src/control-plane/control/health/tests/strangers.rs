@@ -3,8 +3,7 @@
 //! An adversary with two addresses sticks to any backend, asks for URLs that fail in any way, and
 //! sends as much as it wants. It also sees the state of the workers.
 
-use weir_balance::backends::attempt::BackendPermits;
-use weir_balance::backends::availability::{BreakerState, ClientMark, ExchangeResult};
+use weir_balance::backends::availability::{BreakerState, ClientMark};
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
 use weir_fixtures::simulated::{SeededRng, for_seeds};
@@ -34,22 +33,18 @@ fn backends(count: usize, settings: &str) -> String {
 }
 
 impl World {
-    /// Records the result of a request, unless its backend gets none.
+    /// Records the result of a request.
     pub(super) fn serve(&mut self, at: usize, result: ExchangeResult, client: u64) {
         let group = &self.table.as_ref().unwrap().groups[0];
-        let backend = &group.backends[at];
-        let mut permits = BackendPermits::default();
-        if backend.standing.is_ejected() {
-            permits.probe = backend.standing.take_half_open_permit();
-            if !permits.probe.is_some() {
-                return;
-            }
-        }
+        let backend = &group.backends()[at];
+        let now = self.micros();
         let (index, worker) = (BackendIndex(at as u32), WorkerId(0));
         let stats = backend.stats.for_worker(worker);
         let mark = || ClientMark::from(client);
         let mut record = |result| {
-            let report = group.record_result(index, worker, result, mark, &mut permits.probe);
+            let report = group
+                .judge()
+                .record_result(index, worker, result, mark, now);
             if let Some(report) = report {
                 self.tracker.reported(report, self.now);
             }
@@ -62,7 +57,7 @@ impl World {
         match result {
             ExchangeResult::Responded => {
                 record(result);
-                group.succeeded(index, ExchangeResult::Whole);
+                group.judge().succeeded(index, ExchangeResult::Whole);
             }
             ExchangeResult::BrokeOff => {
                 stats.faults[Fault::UpstreamAborted as usize].inc();
@@ -86,7 +81,7 @@ impl World {
         let (mut turn, mut failed) = (0, 0);
         while self.now < until {
             self.pass(STEP, |_| true);
-            let count = self.group().backends.len();
+            let count = self.group().backends().len();
             let in_rotation = |at: &usize| !self.is_ejected(*at);
             let at = (turn..turn + count).map(|at| at % count).find(in_rotation);
             turn += 1;
@@ -121,7 +116,7 @@ impl Plan {
     }
 
     fn attack(&self, world: &mut World, rng: &mut SeededRng) {
-        let count = world.group().backends.len();
+        let count = world.group().backends().len();
         for _ in 0..self.good {
             let at = (self.target + 1 + rng.below(count as u64 - 1) as usize) % count;
             world.serve(at, ExchangeResult::Responded, CLIENTS);
@@ -136,7 +131,7 @@ impl Plan {
 
 #[test]
 fn simulated_adversary_with_two_addresses_ejects_no_backend() {
-    let breaker = "outlier.failure_percentage = 50\nbreaker.group_error_percent = 50\n";
+    let breaker = "breaker.group_error_percent = 50\n";
     for_seeds("strangers", 8, |seed| {
         let mut rng = SeededRng::new(seed);
         let (count, settings) = match seed % 4 {
@@ -160,9 +155,12 @@ fn simulated_adversary_with_two_addresses_ejects_no_backend() {
                 plan = Plan::draw(&mut rng, count);
             }
             plan.attack(&mut world, &mut rng);
-            let ejected = world.group().ejected();
-            assert_eq!(ejected, 0, "after {:?}", world.now);
-            let breaker = world.group().standing.breaker();
+            assert!(
+                !(0..count).any(|at| world.is_ejected(at)),
+                "after {:?}",
+                world.now
+            );
+            let breaker = world.group().standing().breaker();
             assert_eq!(breaker, BreakerState::Closed, "after {:?}", world.now);
         }
     });
@@ -200,18 +198,4 @@ fn backend_that_fails_for_one_address_only_is_not_ejected() {
     let failed = world.serve_honestly(10 * SECOND, 1, &mut SeededRng::new(1), result);
     assert!(!world.is_ejected(1));
     assert!((240..=260).contains(&failed), "{failed}");
-}
-
-#[test]
-fn every_kind_of_failure_counts_fully_in_the_error_rate() {
-    let rate = "[group.outlier]\nconsecutive_5xx = 0\nconsecutive_broken_responses = 0\n\
-                failure_percentage = 90\n";
-    for kind in FAILURES {
-        let mut world = World::new(&backends(2, rate));
-        let results = [ExchangeResult::Responded, kind];
-        world.serve_honestly(3 * SECOND, CLIENTS, &mut SeededRng::new(1), |at| {
-            results[at]
-        });
-        assert!(world.is_ejected(1), "{kind:?}");
-    }
 }

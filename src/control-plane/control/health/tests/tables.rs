@@ -1,12 +1,6 @@
 //! Tests what a new table leaves unchanged, and what it changes.
 
-use std::sync::OnceLock;
-use std::task::Wake;
-
 use super::*;
-use weir_balance::backends::availability::GroupStanding;
-use weir_balance::backends::queue::Wakeups;
-use weir_health::panic::HealthCounts;
 
 /// Returns the configuration of a group: backends at these ports, each with its own lines, and
 /// `rules` for the group.
@@ -17,55 +11,26 @@ fn group(members: &[(u16, &str)], rules: &str) -> String {
     members.iter().map(member).chain([rules.into()]).collect()
 }
 
-fn half_must_be_up(percent: u8) -> String {
-    format!("{TCP}[group.outlier]\npanic_threshold = {percent}\n")
-}
-
-#[test]
-fn panic_mode_begins_before_a_request_finds_the_last_healthy_backend_drained() {
-    struct Request(GroupStanding, OnceLock<bool>);
-    impl Wake for Request {
-        fn wake(self: Arc<Self>) {
-            self.1.get_or_init(|| self.0.is_panicking());
-        }
-    }
-    let two = |state| group(&[(9001, state), (9002, "")], &half_must_be_up(50));
-    let mut world = World::new(&two(""));
-    world.eject(1, EjectionCause::ServerFailures);
-    world.adopt(&two("state = 'drain'"));
-    let standing = world.group().standing.clone();
-    assert!(!standing.is_panicking(), "older tables do not need it");
-
-    let request = Arc::new(Request(standing, OnceLock::new()));
-    let wakeups = Wakeups::new(Arc::clone(&request).into());
-    let ticket = world.enqueue(&wakeups);
-    ticket.wait_again(&wakeups.pop().unwrap());
-    assert!(wakeups.may_sleep());
-    world.tracker.withdraw(world.now);
-    assert_eq!(request.1.get(), Some(&true));
-}
-
 #[test]
 fn panic_mode_is_evaluated_when_membership_changes() {
-    let half = half_must_be_up(50);
-    let four = [(9001, ""), (9002, ""), (9003, ""), (9004, "")];
-    let mut world = World::new(&group(&four, &half));
-    for at in [1, 2] {
-        world.eject(at, EjectionCause::ServerFailures);
-    }
-    assert!(!world.group().standing.is_panicking(), "two of four are up");
-    let without_weight = [(9001, "weight = 0"), (9002, ""), (9003, ""), (9004, "")];
-    for (members, percent, panics) in [
-        (&four[..3], 50, true),
-        (&four[..], 50, false),
-        (&without_weight[..], 50, true),
-        (&four[..], 50, false),
-        (&four[..], 60, true),
-        (&four[..], 50, false),
+    let two = [(9001, ""), (9002, "")];
+    let mut world = World::new(&group(&two, TCP));
+    world.eject(0, EjectionCause::ServerFailures);
+    for (members, panics) in [
+        (&two[..1], true),
+        (&two[..], false),
+        (&[(9001, ""), (9002, "weight = 0")], true),
+        (&two[..], false),
+        (&[(9001, ""), (9002, "state = 'drain'")], true),
     ] {
-        world.publish(&group(members, &half_must_be_up(percent)));
-        let standing = &world.group().standing;
-        assert_eq!(standing.is_panicking(), panics, "{members:?} {percent}");
+        world.publish(&group(members, TCP));
+        world.pass(TICK, |_| true);
+        assert_eq!(
+            world.group().standing().is_panicking(),
+            panics,
+            "{members:?}"
+        );
+        assert_eq!(world.is_ejected(0), !panics);
     }
 }
 
@@ -121,7 +86,10 @@ fn state_that_was_set_without_a_table_ends_with_a_table_that_has_another() {
                 state: OperatorState::Maint,
                 ..DeclaredState::default()
             };
-            let (id, terms) = ("127.0.0.1:9002", world.group().backends[1].withdrawal.drain);
+            let (id, terms) = (
+                "127.0.0.1:9002",
+                world.group().backends()[1].withdrawal.drain,
+            );
             world.tracker.set_state("app", id, &maint, terms, world.now);
             world.tracker.withdraw(world.now);
             assert_eq!(world.status(1), HealthStatus::Maint);
@@ -150,52 +118,6 @@ fn agent_is_polled_at_its_own_port() {
                 .responded(due.slot, address, port, response, world.now);
         }
     }
-}
-
-#[test]
-fn panic_mode_is_off_unless_configured_and_is_for_backends_ejected_for_responses() {
-    let half = "[group.outlier]\npanic_threshold = 50\n";
-    for (lines, cause, panics) in [
-        (half, EjectionCause::ServerFailures, true),
-        (half, EjectionCause::ConnectFailures, false),
-        ("", EjectionCause::ServerFailures, false),
-    ] {
-        let mut world = World::new(&format!("{THREE}{lines}"));
-        let panicking = |world: &World| world.group().standing.is_panicking();
-        world.eject(0, cause);
-        assert!(!panicking(&world), "two of three are healthy");
-        world.eject(1, cause);
-        assert_eq!(panicking(&world), panics, "{lines} {cause:?}");
-        world.pass(40 * SECOND, |_| true);
-        assert!(!panicking(&world));
-    }
-    let mut world = World::new(&format!("{THREE}{TCP}{half}"));
-    world.pass(5 * SECOND, |address| address.port() == 9001);
-    assert!(
-        !world.group().standing.is_panicking(),
-        "two fail their checks"
-    );
-}
-
-#[test]
-fn panic_mode_is_logged_with_its_reason() {
-    let half = "[group.outlier]\npanic_threshold = 50\n";
-    let mut world = World::new(&format!("{THREE}{half}"));
-    let rules = world.tracker.table.groups.values_mut().next().unwrap();
-    let mut message = |healthy, ejected| {
-        let counts = HealthCounts {
-            total: 3,
-            healthy,
-            ejected,
-        };
-        rules.judge_panic(counts, Duration::ZERO);
-        rules.panic_message(counts)
-    };
-    let all = "group app: only 1 of 3 backends healthy, sending to all (panic_threshold = 50)";
-    assert_eq!(message(1, 2), all);
-    assert_eq!(message(1, 1), all.replace("to all", "to 2"));
-    let over = "group app: panic mode ends, 2 of 3 backends healthy";
-    assert_eq!(message(2, 1), over);
 }
 
 #[test]

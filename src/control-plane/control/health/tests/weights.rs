@@ -10,7 +10,7 @@ const MOVING: &str = "policy = \"round_robin\"\ndynamic_weights = \"1s\"\n";
 /// microseconds.
 fn serve(world: &mut World, seconds: u32, took: [u64; 3]) {
     for _ in 0..seconds {
-        for (backend, took) in world.group().backends.iter().zip(took) {
+        for (backend, took) in world.group().backends().iter().zip(took) {
             let worker = backend.stats.for_worker(WorkerId(0));
             for _ in 0..20 {
                 worker.requests.inc(200);

@@ -84,7 +84,7 @@ impl CheckStart {
             .then_some(context.now);
         match due {
             Some(since) if !is_in_use => {
-                context.group.compiled.standing.set_awaits_checks(true);
+                context.group.compiled.standing().set_awaits_checks(true);
                 CheckStart {
                     first: FirstCheck::Pending { since },
                     gate: TrafficGate::Held,
@@ -368,7 +368,7 @@ impl ActiveCheck {
                 && (self.is_on_demand || entry.standing.get().available)
                 && entry.standing.end_refusing() =>
             {
-                context.group.compiled.queue.waiting.open();
+                context.group.compiled.queue().waiting.open();
             }
             _ => {}
         }
@@ -397,8 +397,8 @@ impl ActiveCheck {
             }
         }
         let is_awaited =
-            entry.standing.refusing_since().is_some() && !group.compiled.queue.waiting.is_empty();
-        let needs_passes = is_unreachable && self.is_on_demand && !self.doubts;
+            entry.standing.refusing_since().is_some() && !group.compiled.queue().waiting.is_empty();
+        let needs_passes = is_unreachable && !self.runs_here();
         if self.traffic.1 != failures || is_awaited || needs_passes {
             self.doubt(context);
         } else if group.traffic_is_a_check() && self.traffic.0 != received {

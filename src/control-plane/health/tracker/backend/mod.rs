@@ -6,7 +6,7 @@
 //! | [`Heartbeats`] | they are missing, or say that it is unhealthy |
 //! | [`PolledAgent`] | its agent says `down` |
 //! | [`ActiveCheck`] | `fall` health checks in a row have failed |
-//! | [`PassiveCheck`] | its responses have opened its circuit: it is ejected |
+//! | [`PassiveCheck`] | it is ejected for all requests |
 //!
 //! Each part keeps its own state and has one opinion. After a part has changed,
 //! `TrackedBackend::update_status` gets the status from [`Opinions::judge`] and logs a change.
@@ -19,27 +19,26 @@ mod drains;
 mod heartbeats;
 pub mod load_reports;
 mod passive_check;
-mod shared_ejection;
 pub mod snapshot;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::AgentState;
-use crate::circuit::{CircuitEvent, CircuitState};
 use crate::heartbeat::{AcceptedHeartbeat, HeartbeatRejection, HeartbeatReport};
 use crate::load_report::LoadReport;
-use crate::panic::HealthCounts;
 use crate::status::{
     BackendRole, CheckFailure, HealthReason, HealthRecord, HealthSource, HealthStatus,
     HealthSummary, OperatorState, Opinion, Opinions,
 };
 use crate::{Moment, ramp};
 use weir_balance::backends::availability::{Availability, BackendAvailability, RAMP_FULL};
+use weir_balance::backends::judgement::{Ejection, EjectionCause};
 use weir_balance::backends::load::BackendLoad;
 use weir_balance::table::{Backend, BackendState};
 use weir_base::address::Address;
 use weir_base::id::{BackendSlot, GroupSlot};
+use weir_base::time::micros;
 use weir_config::CheckKind;
 use weir_telemetry::stats::{BackendStats, HealthStats, PerWorker};
 
@@ -50,11 +49,9 @@ pub(crate) use self::heartbeats::HeartbeatOrigin;
 pub use self::heartbeats::Heartbeats;
 use self::load_reports::{LoadReports, ReportSource};
 pub use self::passive_check::PassiveCheck;
-pub use self::shared_ejection::SharedEjection;
 use crate::tracker::check_queue::{CheckTarget, NextChecks};
 use crate::tracker::first_checks::{FirstCheck, TrafficGate};
-use crate::tracker::group::TrackedGroup;
-use crate::tracker::outlier_inputs::EjectionReason;
+use crate::tracker::group::{HealthCounts, TrackedGroup};
 pub use crate::tracker::weights::WeightAdjuster;
 
 pub struct TrackedBackend {
@@ -115,6 +112,20 @@ pub(crate) struct StepContext<'s> {
     pub(crate) group: &'s TrackedGroup,
 }
 
+impl TableBackend {
+    /// Returns `None` if the backend has had no request.
+    #[must_use]
+    pub fn ejection(&self) -> Option<&Ejection> {
+        self.load.reputation().ejection()
+    }
+
+    /// Forgets the judgement of the backend's requests, which ends an ejection.
+    fn forget_traffic(&self) {
+        self.load.reputation().forget();
+        self.standing.readmit();
+    }
+}
+
 impl DeclaredState {
     /// Reports whether it replaces `before` with a state in which a backend gets no new clients.
     pub(crate) fn withdraws(&self, before: &DeclaredState) -> bool {
@@ -141,8 +152,8 @@ impl TrackedBackend {
         let StepContext { now, group, .. } = context;
         let entry = TableBackend {
             slot: backend.slot,
-            group: group.compiled.slot,
-            group_name: Arc::clone(&group.compiled.name),
+            group: group.compiled.slot(),
+            group_name: Arc::clone(group.compiled.shared_name()),
             id: Arc::clone(&backend.id),
             address: backend.address.clone(),
             weight: backend.weight,
@@ -160,7 +171,7 @@ impl TrackedBackend {
             agent: PolledAgent::new(backend, context).map(Box::new),
             check: ActiveCheck::new(&entry, false, context).map(Box::new),
             fails_open: false,
-            passive: PassiveCheck::new(&entry),
+            passive: PassiveCheck::default(),
             reports: LoadReports::default(),
             drains: BackendDrains::new(backend.withdrawal.drain),
             dynamic_weight: WeightAdjuster::new(&entry),
@@ -169,7 +180,8 @@ impl TrackedBackend {
             entry,
         };
         tracked.record = HealthRecord::new(&tracked.opinions(), now);
-        tracked.entry.standing.readmit();
+        tracked.entry.load.reputation().set_ejected_elsewhere(false);
+        tracked.follow_ejection(context);
         tracked.publish_availability(context);
         tracked
     }
@@ -187,7 +199,7 @@ impl TrackedBackend {
             agent: agent.map(|agent| agent.opinion.clone()).unwrap_or_default(),
             agent_request: agent.map(AgentState::admin_state).unwrap_or_default(),
             check: self.check_opinion().clone(),
-            ejection: self.passive.opinion().clone(),
+            ejection: self.passive.opinion(),
         }
     }
 
@@ -224,14 +236,11 @@ impl TrackedBackend {
             }
             let has_returned = change.to == HealthStatus::Up;
             // After a failure or maintenance, earlier behaviour does not count.
-            if has_returned && change.from != HealthStatus::Drain {
-                match change.source {
-                    // The end of an ejection proves nothing, so a suspension goes on.
-                    HealthSource::Ejection => entry.load.reputation().give_another_chance(),
-                    _ => entry.load.reputation().forget(),
-                }
-                entry.standing.forget_rows();
-                self.passive.forget_traffic(entry);
+            if has_returned
+                && change.from != HealthStatus::Drain
+                && change.source != HealthSource::Ejection
+            {
+                entry.forget_traffic();
             }
             if has_returned && !group.check().slow_start.is_zero() {
                 self.slow_start_since = Some(now);
@@ -244,7 +253,7 @@ impl TrackedBackend {
     /// bit.
     pub(crate) fn publish_availability(&mut self, context: StepContext<'_>) {
         if self.set_availability(context) {
-            context.group.compiled.queue.waiting.open();
+            context.group.compiled.queue().waiting.open();
         }
     }
 
@@ -320,7 +329,6 @@ impl TrackedBackend {
             context,
         )
         .map(Box::new);
-        self.passive.carry_over(&self.entry, before, context.group);
         // Traffic from before dynamic weights were enabled is not compared.
         if before
             .weight_interval()
@@ -352,7 +360,7 @@ impl TrackedBackend {
         if let Some(agent) = &mut self.agent {
             agent.assignment = None;
         }
-        self.passive.shared = SharedEjection::default();
+        self.passive.unassign(&self.entry);
     }
 
     pub(crate) fn configure(&mut self, configured: DeclaredState, context: StepContext<'_>) {
@@ -386,55 +394,40 @@ impl TrackedBackend {
             self.update_status(HealthSource::Check, "checks passed", context);
         }
         if let (Ok(_), Some(check)) = (result, &self.check) {
-            self.passive.shared.check_passed();
             check.publish_rejections(&self.entry, context);
-        }
-        if self
-            .passive
-            .is_ended_by_check(result.is_ok(), context.group)
-        {
-            self.readmit(HealthSource::Check, "checks passed", context);
+            if let Some(ejection) = self.entry.ejection() {
+                ejection.note_reachable(context.group.compiled.history(), micros(context.unix));
+            }
         }
     }
 
-    /// Ejects the backend. `cause` is the label in metrics; `reason` is shown.
-    pub(crate) fn eject(
-        &mut self,
-        cause: &'static str,
-        reason: HealthReason,
-        kind: EjectionReason,
-        context: StepContext<'_>,
-    ) {
-        context
-            .group
-            .compiled
-            .standing
-            .ejections()
-            .by_cause
-            .inc(cause);
-        self.passive.eject(reason, kind, &self.entry, context);
-        if let Some(check) = &mut self.check {
-            check.probe.suspect(&context.group.pace, context.now);
+    /// Updates the status if a total ejection has begun or ended.
+    pub(crate) fn follow_ejection(&mut self, context: StepContext<'_>) {
+        if !self.passive.follow(&self.entry) {
+            return;
         }
-        self.update_status(HealthSource::Ejection, cause, context);
+        if let Some(cause) = self.passive.cause() {
+            let ejections = context.group.compiled.standing().ejections();
+            ejections.by_cause.inc(cause.name());
+            if let Some(check) = &mut self.check {
+                check.probe.suspect(&context.group.pace, context.now);
+            }
+        }
+        self.update_status(HealthSource::Ejection, "no longer ejected", context);
     }
 
-    /// Ends the ejection.
+    /// Ends an ejection of any scope without a probe.
     pub(crate) fn readmit(
         &mut self,
         source: HealthSource,
         why: &'static str,
         context: StepContext<'_>,
     ) {
-        self.passive.readmit(source, &self.entry, context.now);
-        self.update_status(source, why, context);
-        context.group.compiled.queue.waiting.open();
-    }
-
-    /// Records the result of a half-open probe.
-    pub(crate) fn probed(&mut self, passed: bool, context: StepContext<'_>) {
-        if self.passive.probed(passed, &self.entry, context) == CircuitEvent::Close {
-            self.readmit(HealthSource::Ejection, "half-open probes passed", context);
+        if self.entry.ejection().and_then(Ejection::state).is_some() {
+            self.entry.forget_traffic();
+            self.passive.follow(&self.entry);
+            self.update_status(source, why, context);
+            context.group.compiled.queue().waiting.open();
         }
     }
 
@@ -473,8 +466,7 @@ impl TrackedBackend {
         self.check
             .as_deref()
             .is_some_and(ActiveCheck::has_second_opinion)
-            || !self.passive.circuit.is_closed()
-            || self.passive.shared.is_some()
+            || self.passive.is_some()
             || self.heartbeats.are_expected(group)
             || self.reports.is_some()
             || self.agent.is_some()
@@ -484,12 +476,13 @@ impl TrackedBackend {
 
     /// Applies changes that depend on time alone.
     pub(crate) fn tick(&mut self, context: StepContext<'_>) {
-        if self.passive.tick(&self.entry, context) == CircuitEvent::Close {
-            self.readmit(HealthSource::Ejection, "ejection ended", context);
-        }
         self.judge_heartbeats(context);
+        if self.passive.has_lapsed(&self.entry, context) {
+            self.readmit(HealthSource::Ejection, "no request has tested it", context);
+        }
         if let Some(check) = &mut self.check {
-            check.watch_traffic(&self.entry, self.passive.is_unreachable(), context);
+            let is_unreachable = self.passive.cause() == Some(EjectionCause::ConnectFailures);
+            check.watch_traffic(&self.entry, is_unreachable, context);
             if check.apply_second_opinion(context) {
                 self.update_status(HealthSource::Check, "checks passed", context);
             }
@@ -548,8 +541,8 @@ impl TrackedBackend {
         }
     }
 
-    /// Reports whether panic mode may use the backend: it has a weight, and neither its operator,
-    /// its agent nor an external check has taken it out of service.
+    /// Reports whether the backend has a weight, and neither its operator, its agent nor an
+    /// external check has taken it out of service.
     pub(crate) fn is_in_service(&self) -> bool {
         self.requested_states() == [OperatorState::Ready; 3]
             && self.entry.weight > 0
@@ -557,13 +550,11 @@ impl TrackedBackend {
             && !self.local.verdict.is_down()
     }
 
-    /// Returns how the backend counts for panic mode.
-    #[must_use]
-    pub fn health_counts(&self) -> HealthCounts {
+    /// Returns how the backend counts for the availability of its group.
+    pub(crate) fn health_counts(&self) -> HealthCounts {
         let counts = self.is_in_service();
         let is_up = self.status() == HealthStatus::Up && !self.is_excluded();
-        let word = self.entry.standing.word();
-        let is_ejected = !is_up && word.is_ejected() && word.is_usable_in_panic();
+        let is_ejected = self.record.judgement().source == Some(HealthSource::Ejection);
         HealthCounts {
             total: usize::from(counts),
             healthy: usize::from(counts && is_up),
@@ -571,16 +562,12 @@ impl TrackedBackend {
         }
     }
 
-    /// Returns when the backend may be up again, if that is known: at the end of its ejection, or
-    /// at its next check.
+    /// Returns when the backend may be up again, if that is known: at its next check.
     pub(crate) fn returns_at(&self) -> Option<Moment> {
         if self.status() == HealthStatus::Up || !self.is_in_service() {
             return None;
         }
-        match self.passive.circuit.state() {
-            CircuitState::Open => self.passive.circuit.ejection().until(),
-            _ => self.check.as_deref().map(|check| check.probe.due()),
-        }
+        self.check.as_deref().map(|check| check.probe.due())
     }
 
     /// Returns the percentage of its share that the backend receives during a slow start.

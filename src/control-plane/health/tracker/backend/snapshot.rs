@@ -11,21 +11,24 @@ use std::time::Duration;
 
 use crate::Moment;
 use crate::agent::AgentState;
-use crate::circuit::{Circuit, CircuitState};
 use crate::heartbeat::{AcceptedHeartbeat, HeartbeatReport, HeartbeatState, Receiver};
 use crate::load_report::LoadReport;
 use crate::status::{HealthReason, HealthRecord, HealthSource, OperatorState, Opinion, Transition};
 use serde::{Deserialize, Serialize};
+use weir_balance::backends::judgement::{Ejection, EjectionCause};
 use weir_balance::backends::policy::FailoverState;
 use weir_balance::table::Group;
 use weir_base::address::Address;
+use weir_base::time::micros;
 use weir_cluster::shared_checks::{AgentTopics, Finding};
 
 use super::active_check::ActiveCheck;
 use super::agent::PolledAgent;
-use super::{PassiveCheck, StepContext, TrackedBackend};
-use crate::tracker::outlier_inputs::EjectionReason;
+use super::{StepContext, TrackedBackend};
 use crate::tracker::shared_checks::CheckExchange;
+
+/// The time for which weir 0.10 ejects a backend by default.
+const EJECTION_TIME: Duration = Duration::from_secs(30);
 
 /// The state of one backend that is handed over.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -58,13 +61,20 @@ pub struct BackendSnapshot {
     is_active: bool,
 }
 
-/// Past ejections of a backend; `until` is set while it is ejected.
+/// A total ejection. weir 0.10 ends it at `until`, and also sends past ones, which have none.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct EjectionSnapshot {
     times: u32,
     until: Option<Moment>,
     cause: String,
     opened: EjectionReason,
+}
+
+/// The kinds of causes that weir 0.10 tells apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum EjectionReason {
+    Connects,
+    Traffic,
 }
 
 /// The state of the agent at a port: the change count and the text of each topic.
@@ -112,10 +122,10 @@ impl TrackedBackend {
             id: self.entry.id.to_string(),
             address: self.entry.address.clone(),
             check: opinion_reason(self.check_opinion()),
-            has_passed: group.config.check.precedes_traffic()
+            has_passed: group.config().check.precedes_traffic()
                 && self.check.as_deref().is_some_and(ActiveCheck::has_passed),
             is_local_to_address: self.is_local_to_address,
-            ejection: EjectionSnapshot::capture(&self.passive),
+            ejection: EjectionSnapshot::capture(self),
             heartbeat: self.heartbeats.state.last().map(HeartbeatSnapshot::capture),
             agent: self
                 .agent
@@ -126,7 +136,7 @@ impl TrackedBackend {
                 .then(|| self.local.state.name().to_owned()),
             node_failure: opinion_reason(&self.local.verdict),
             is_active: matches!(
-                group.standing.failover().get(),
+                group.standing().failover().get(),
                 FailoverState::Switching(slot) | FailoverState::Active(slot)
                     if slot == self.entry.slot
             ),
@@ -179,12 +189,7 @@ impl TrackedBackend {
             self.local.verdict = Opinion::Down(reason.clone().into());
         }
         if let Some(ejection) = &snapshot.ejection {
-            self.passive.circuit = Circuit::after(ejection.times, ejection.until, context.now);
-            if ejection.until.is_some() {
-                let reason = ejection.cause.clone().into();
-                self.passive
-                    .set_ejected(reason, ejection.opened, &self.entry);
-            }
+            ejection.restore(self, context);
         }
         if let Some(last) = &snapshot.heartbeat {
             self.heartbeats.state = HeartbeatState::after(last.heard());
@@ -205,7 +210,7 @@ impl TrackedBackend {
         let group = &context.group.compiled;
         if snapshot.is_active && group.is_failover() {
             group
-                .standing
+                .standing()
                 .failover()
                 .set(FailoverState::Active(self.entry.slot));
         }
@@ -219,24 +224,32 @@ fn opinion_reason(opinion: &Opinion) -> Option<String> {
 }
 
 impl EjectionSnapshot {
-    fn capture(passive: &PassiveCheck) -> Option<EjectionSnapshot> {
-        let ejection = passive.circuit.ejection();
-        let until = if passive.shared.follows {
-            // The node that has reported this ejection will report it to the new process, too.
-            None
-        } else {
-            match passive.circuit.state() {
-                // A backend with half-open probes in flight gets new ones.
-                CircuitState::HalfOpen { .. } => Some(Moment::ZERO),
-                CircuitState::Closed | CircuitState::Open => ejection.until(),
-            }
-        };
-        (ejection.count() > 0).then(|| EjectionSnapshot {
-            times: ejection.count(),
-            until,
-            cause: opinion_reason(passive.opinion()).unwrap_or_default(),
-            opened: passive.kind,
+    fn capture(backend: &TrackedBackend) -> Option<EjectionSnapshot> {
+        let cause = backend.passive.cause()?;
+        Some(EjectionSnapshot {
+            times: backend.entry.ejection().map_or(1, Ejection::count),
+            until: Some(backend.record.changed_at() + EJECTION_TIME),
+            cause: cause.name().to_owned(),
+            opened: match cause {
+                EjectionCause::ConnectFailures => EjectionReason::Connects,
+                _ => EjectionReason::Traffic,
+            },
         })
+    }
+
+    fn restore(&self, tracked: &mut TrackedBackend, context: StepContext<'_>) {
+        let group = &context.group.compiled;
+        let mut backends = group.backends().iter();
+        if self.until.is_some()
+            && let Some(backend) = backends.find(|backend| backend.slot == tracked.entry.slot)
+        {
+            let cause = self.cause.parse().unwrap_or(match self.opened {
+                EjectionReason::Connects => EjectionCause::ConnectFailures,
+                EjectionReason::Traffic => EjectionCause::ServerFailures,
+            });
+            group.judge().eject(backend, cause, micros(context.unix));
+            tracked.passive.follow(&tracked.entry);
+        }
     }
 }
 

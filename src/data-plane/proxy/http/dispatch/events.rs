@@ -272,7 +272,7 @@ pub(crate) fn connected(exchange: &mut Exchange, key: Key, now: LoopTime) {
     exchange.attempts_mut().connected(now.micros);
     if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         // A forwarder may only be late in closing. The other requests wait for the response.
-        let standing = &group.backends[attempt.backend().index()].standing;
+        let standing = &group.backends()[attempt.backend().index()].standing;
         if exchange.attempts().pause().is_none() || !standing.is_closing(now.unix_micros()) {
             accepted(group, attempt.backend());
         }

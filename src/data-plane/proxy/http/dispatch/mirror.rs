@@ -44,10 +44,10 @@ pub(crate) fn begin<D: Driver>(
     mirror: Mirror,
     trace: Option<Trace>,
 ) -> Option<ExchangeId> {
-    let config = &request.table.group(mirror.group).config;
+    let config = request.table.group(mirror.group).config();
     let serving = exchange.placement().group();
     if exchange.info().wants_upgrade
-        || serving.is_some_and(|group| Arc::ptr_eq(&group.config, config))
+        || serving.is_some_and(|group| Arc::ptr_eq(group.config(), config))
         || !is_chosen(cx, mirror.config.percent)
     {
         return None;
@@ -110,7 +110,12 @@ fn write_copy<D: Driver>(
         .for_mirror(PinnedTable::clone(request.table));
     let own = exchange.replace_placement(placement);
     assign(cx, exchange, request, mirror.group, None);
-    let rules = request.table.group(mirror.group).rules.as_deref();
+    let rules = request
+        .table
+        .group(mirror.group)
+        .transport()
+        .rules
+        .as_deref();
     let lacks_facts = exchange.facts().is_none() && rules.is_some();
     if lacks_facts {
         *exchange.facts_mut() = Some(collect_facts(cx, request, exchange, None));

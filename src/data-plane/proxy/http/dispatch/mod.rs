@@ -346,7 +346,6 @@ impl Dispatcher {
             replaced
                 .guard
                 .failed(group, event.outcome(), now.unix_micros());
-            let probe = replaced.guard.probe_mut();
             let named = exchange.info().named_client;
             let key = exchange.client();
             let conns = &cx.conns;
@@ -355,7 +354,7 @@ impl Dispatcher {
                 backend,
                 result,
                 || ClientMark::from(named.or_else(|| conns.address(key))),
-                probe,
+                now,
             );
             if let Event::TimedOut(_) = event {
                 cx.upstreams.failures.add_silent(group, backend);
@@ -397,7 +396,9 @@ fn may_reuse<D: Driver>(cx: &mut WorkerContext<D>, exchange: &Exchange) -> bool 
     }
     let group = exchange.placement().group();
     // Requests always share HTTP/2 connections.
-    if !unlikely(group.is_some_and(|group| group.reuse == Reuse::Safe && group.http2.is_none())) {
+    if !unlikely(group.is_some_and(|group| {
+        group.transport().reuse == Reuse::Safe && group.transport().http2.is_none()
+    })) {
         return true;
     }
     let client = cx.conns.client(exchange.client());

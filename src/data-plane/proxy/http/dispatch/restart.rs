@@ -60,7 +60,7 @@ pub(crate) fn begin<D: Driver>(
         || !matches!(rejection, Fault::ConnectFailed | Fault::NoBackend)
         || placement
             .group()
-            .is_none_or(|group| group.queue.limits.length_max == 0)
+            .is_none_or(|group| group.queue().limits.length_max == 0)
     {
         return Err(fault);
     }
@@ -143,7 +143,7 @@ pub(super) fn due<D: Driver>(
         });
     }
     let group = exchange.placement().group();
-    if !group.is_some_and(|group| group.standing.take_probe(now.unix_micros())) {
+    if !group.is_some_and(|group| group.standing().take_probe(now.unix_micros())) {
         return Step::Continue(Progress::Dispatched);
     }
     if is_given_up(&cx.conns, exchange) {
@@ -171,7 +171,7 @@ pub(crate) fn hold_ended<D: Driver>(
     if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         let held =
             Duration::from_micros(conns.clock.now.micros.saturating_sub(attempt.sent_micros));
-        let left = group.timeouts.connect.duration().saturating_sub(held);
+        let left = group.timeouts().connect.duration().saturating_sub(held);
         conns.set_deadline(upstream, ticks(left));
     }
 }
@@ -183,7 +183,7 @@ pub(super) fn has_closing_backend(placement: &Placement, now: LoopTime) -> bool 
     let mut backends = placement
         .group()
         .into_iter()
-        .flat_map(|group| &group.backends);
+        .flat_map(|group| group.backends());
     backends.any(|backend| backend.standing.is_closing(now.unix_micros()))
 }
 
@@ -191,7 +191,7 @@ pub(super) fn has_closing_backend(placement: &Placement, now: LoopTime) -> bool 
 #[cold]
 pub(crate) fn responded(placement: &Placement, now: LoopTime) {
     if let Some((group, attempt)) = placement.attempt_in_group()
-        && group.backends[attempt.backend().index()]
+        && group.backends()[attempt.backend().index()]
             .standing
             .is_closing(now.unix_micros())
     {

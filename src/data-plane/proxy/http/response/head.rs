@@ -131,19 +131,17 @@ pub(super) fn begin_response<D: Driver>(
     }
     let mut judged = Some(status);
     if unlikely(exchange.info().grpc.is_some()) {
-        let attempt = exchange.placement().attempt();
-        let is_probe = attempt.is_some_and(|attempt| attempt.guard.is_probe());
-        judged = status_in_head(head, framing, is_probe);
+        judged = status_in_head(head, framing);
         exchange.set_call_status(judged);
     }
     if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
         let latency = now.micros.saturating_sub(attempt.sent_micros);
-        let stats = group.backends[attempt.backend().index()]
+        let stats = group.backends()[attempt.backend().index()]
             .stats
             .for_worker(worker);
         stats.requests.inc(status);
         stats.latency.record_micros(latency);
-        if unlikely(group.legacy_responses) {
+        if unlikely(group.transport().legacy_responses) {
             exchange.response_mut().accept_legacy();
         }
     }

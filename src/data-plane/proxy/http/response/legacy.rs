@@ -17,8 +17,8 @@ impl<D: Driver> ResponseReader<'_, D> {
     pub(super) fn read_again(&mut self, received: ReadBuffer, mut reason: RejectionReason) -> Step {
         let group = self.exchange.placement().group();
         let head_max = group
-            .filter(|group| group.legacy_responses)
-            .map_or(0, |group| group.head_bytes_max);
+            .filter(|group| group.transport().legacy_responses)
+            .map_or(0, |group| group.transport().head_bytes_max);
         let rewritten = (head_max > 0).then(|| rewrite_response(received.bytes()));
         match rewritten.flatten() {
             None if received.len() < head_max => return self.keep_partial(received),

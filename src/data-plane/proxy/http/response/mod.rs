@@ -261,7 +261,7 @@ impl<D: Driver> ResponseReader<'_, D> {
                 .conns
                 .tls_socket(self.upstream)
                 .is_some_and(|tls| !tls.is_closed_by_peer())
-            && !group.is_some_and(|group| group.legacy_responses)
+            && !group.is_some_and(|group| group.transport().legacy_responses)
         {
             return self.break_off(RejectionReason::NoCloseNotify);
         }
@@ -296,7 +296,9 @@ impl<D: Driver> ResponseReader<'_, D> {
     fn release_backend(&mut self, is_clean: bool) -> Step {
         let ResponseReader { cx, exchange, .. } = self;
         if let Some((group, attempt)) = exchange.placement().attempt_in_group() {
-            group.succeeded(attempt.backend(), ExchangeResult::Whole);
+            group
+                .judge()
+                .succeeded(attempt.backend(), ExchangeResult::Whole);
             let now = cx.conns.clock.now;
             let took = now.micros.saturating_sub(attempt.sent_micros);
             attempt.guard.completed(group, took, now.unix_micros());

@@ -20,7 +20,7 @@ enum SessionChange {
 pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
     let placement = exchange.placement();
     let group = placement.group()?;
-    let sticky = group.sticky.as_ref()?;
+    let sticky = group.placement().sticky.as_ref()?;
     let backend = placement.attempt()?.backend();
     let stays = placement.affinity().preferred == Some(backend);
     let is_due = if stays {
@@ -36,7 +36,7 @@ pub(crate) fn sticky_cookies(exchange: &Exchange) -> Option<Vec<Vec<u8>>> {
     if !stays || marks.is_some_and(|marks| marks.is_returning(request(exchange))) {
         let table = placement.table();
         let sent = request(exchange);
-        cookies.extend(sticky.delete_previous_cookies(table, &group.name, backend, sent));
+        cookies.extend(sticky.delete_previous_cookies(table, group.name(), backend, sent));
     }
     Some(cookies)
 }
@@ -55,7 +55,7 @@ pub(super) fn mark_session(exchange: &Exchange, head: Vec<u8>) -> Vec<u8> {
 #[inline]
 pub(super) fn count_move(exchange: &Exchange, now: LoopTime) {
     if let Some(group) = exchange.placement().group()
-        && let Some(sticky) = unlikely(group.sticky.as_ref())
+        && let Some(sticky) = unlikely(group.placement().sticky.as_ref())
         && let Some(change) = session_change(exchange.placement())
         && sticky.is_session(request(exchange))
     {
@@ -64,7 +64,7 @@ pub(super) fn count_move(exchange: &Exchange, now: LoopTime) {
             SessionChange::Moves(reason) => reason,
         };
         group
-            .standing
+            .standing()
             .session_moves()
             .count(reason, now.unix_time());
     }
@@ -82,7 +82,10 @@ fn session_change(placement: &Placement) -> Option<SessionChange> {
     let Some(own) = preferred else {
         return Some(SessionChange::Begins);
     };
-    let reason = placement.group()?.reason_to_move(own, attempts.profile()?);
+    let reason = placement
+        .group()?
+        .sessions()
+        .reason_to_move(own, attempts.profile()?);
     reason.map(SessionChange::Moves)
 }
 

@@ -97,7 +97,7 @@ fn response_buffer_limit<D: Driver>(conns: &Connections<D>, exchange: &Exchange)
 
 fn configured_limit(exchange: &Exchange) -> Option<u64> {
     let route = exchange.matched_route();
-    let for_group = exchange.placement().group()?.config.response_buffering;
+    let for_group = exchange.placement().group()?.config().response_buffering;
     let limit = route.and_then(|route| route.bodies.response_buffering);
     Some(limit.unwrap_or(for_group).0?.0)
 }

@@ -414,7 +414,7 @@ pub(super) fn waiting_request<D: Driver>(
 }
 
 fn service_slot(rules: &AuthRules, table: &Table) -> Option<GroupSlot> {
-    Some(table.group(rules.service_group()?).slot)
+    Some(table.group(rules.service_group()?).slot())
 }
 
 /// Returns the result of the login of this route, if the request has passed it.

@@ -89,7 +89,10 @@ pub(super) fn search_for_policy<D: Driver>(
     let mut groups = std::iter::once(group)
         .chain(previous)
         .map(|index| request.table.group(index));
-    if is_duplex || head.framing() == Framing::Empty || !groups.clone().any(Group::reads_body) {
+    if is_duplex
+        || head.framing() == Framing::Empty
+        || !groups.clone().any(|group| group.placement().reads_body())
+    {
         return Some(routed);
     }
     let is_new = cx.conns.client(request.client)?.exchange.is_none();
@@ -105,10 +108,11 @@ pub(super) fn search_for_policy<D: Driver>(
     let needs_more = groups.any(|group| {
         let mut room = KeyRoom::default();
         let key = group
+            .placement()
             .hash_on
             .as_ref()
             .map(|key| key.extract(&view, usize::MAX, &mut room));
-        let prefixes = group.prefixes.as_ref();
+        let prefixes = group.placement().prefixes.as_ref();
         key == Some(Extracted::Unread)
             || prefixes.is_some_and(|prefixes| body.lacks_text(prefixes.source()))
     });
@@ -154,7 +158,7 @@ pub(super) fn searched_body(exchange: &Exchange) -> Option<ArrivedBody<'_>> {
 /// Returns the text of a routed request for a group with the policy `prefix`.
 #[inline(always)]
 pub(super) fn text_for(exchange: &Exchange, group: &Group) -> Option<Arc<MarkedText>> {
-    let source = unlikely(group.prefixes.as_ref())?.source();
+    let source = unlikely(group.placement().prefixes.as_ref())?.source();
     searched_body(exchange)?.text(source).map(Arc::new)
 }
 

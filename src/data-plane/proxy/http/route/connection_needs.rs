@@ -32,7 +32,7 @@ pub(super) fn connection_needs(
     request: &IncomingRequest<'_, '_, '_>,
     group: &Group,
 ) -> Option<Box<ConnectionNeeds>> {
-    if unlikely(group.connection.follows_host || exchange.info().wants_upgrade) {
+    if unlikely(group.transport().connection.follows_host || exchange.info().wants_upgrade) {
         find(exchange, request, group)
     } else {
         None
@@ -48,11 +48,11 @@ fn find(
     // Some clients offer other upgrades, such as to TLS, with every request. These must still reach
     // a backend that speaks only HTTP/2.
     let upgrade = request.head.upgrade().unwrap_or_default();
-    let is_http1 = group.http2.is_some() && upgrade.eq_ignore_ascii_case(b"websocket");
-    if !group.connection.follows_host && !is_http1 {
+    let is_http1 = group.transport().http2.is_some() && upgrade.eq_ignore_ascii_case(b"websocket");
+    if !group.transport().connection.follows_host && !is_http1 {
         return None;
     }
-    let server_name = if group.connection.follows_host {
+    let server_name = if group.transport().connection.follows_host {
         server_name(host_for_backend(exchange, request, group))
     } else {
         None
@@ -72,7 +72,7 @@ fn host_for_backend<'r>(
     let listener = request.listener;
     let route = exchange.info().route;
     let levels = [
-        group.rules.as_deref(),
+        group.transport().rules.as_deref(),
         route.and_then(|at| listener.route(at).rules.as_deref()),
         route.and_then(|at| listener.site(at).rules.as_deref()),
     ];

@@ -68,7 +68,7 @@ impl PreparedQuestion {
 
         let mut placement = Placement::new(PinnedTable::clone(request.table));
         let profile = RequestProfile {
-            class: group.history.classify(
+            class: group.history().classify(
                 request.head.host(),
                 service.asked_path().as_bytes(),
                 conns.clock.now.unix_micros(),
@@ -79,7 +79,7 @@ impl PreparedQuestion {
         let affinity = group
             .looks_at_requests()
             .then(|| sticky::affinity(group, &view));
-        let fairness = &group.queue.fairness;
+        let fairness = &group.queue().fairness;
         placement.assign(GroupAssignment {
             group: index,
             profile,
@@ -91,14 +91,14 @@ impl PreparedQuestion {
                 .needs_claims()
                 .then(|| fairness.claim_of_request(&view, route.priority)),
         });
-        if group.retry.per_try_timeout.is_none() {
+        if group.retry().per_try_timeout.is_none() {
             let mut limits = RouteLimits::default();
             limits.timeouts.response = Some(service.timeout.into());
             placement.set_limits(Some(limits));
         }
 
         let mut bytes = write_question(conns, request, route, service, group, client).ok()?;
-        if group.http2.is_none()
+        if group.transport().http2.is_none()
             && let Some(reservation) = reservation(conns, request, service)
         {
             placement.reserve(reservation);
@@ -306,7 +306,7 @@ fn write_question<D: Driver>(
         question.extend_from_slice(line);
     }
     question = without_marks(request.table, route, question);
-    if forward.send_header.is_empty() && group.rules.is_none() {
+    if forward.send_header.is_empty() && group.transport().rules.is_none() {
         return Ok(question);
     }
     apply_rules(&question, conns, request, route, forward, group, client)
@@ -328,7 +328,7 @@ fn service_host<'h>(
         // With the client's Host, a client could choose among the virtual hosts of the service.
         None => {
             let url = forward.url.as_ref();
-            url.map_or(original_name(&group.name), |url| &url.authority)
+            url.map_or(original_name(group.name()), |url| &url.authority)
                 .as_bytes()
         }
     }
@@ -359,12 +359,12 @@ fn apply_rules<D: Driver>(
         scheme: source.scheme(head),
         host: head.host(),
         public_port: listener.config.public_port_for(&listener.address),
-        group: original_name(&group.name),
+        group: original_name(group.name()),
         request: HeadText(&unmarked),
         ..Variables::default()
     };
     let question = with_headers(question, &forward.send_header, &variables)?;
-    match &group.rules {
+    match &group.transport().rules {
         Some(rules) => edit_request(&question, &[&rules.request], &variables),
         None => Ok(question),
     }

@@ -84,7 +84,10 @@ pub(super) fn route_request<D: Driver>(
     let routed = decide(request.table, request.listener, &mut gate)?;
     // The previous owner of a shard key may read the body even if the current one does not.
     if let Decision::Group(group) = routed.decision
-        && unlikely(request.table.group(group).reads_body() || routed.matched.previous.is_some())
+        && unlikely(
+            request.table.group(group).placement().reads_body()
+                || routed.matched.previous.is_some(),
+        )
     {
         return gate.search_for_policy(routed);
     }
@@ -108,7 +111,7 @@ pub(super) fn assign<D: Driver>(
     let needs = connection_needs(exchange, request, serving);
     let info = exchange.info();
     let profile = RequestProfile {
-        class: serving.history.classify(
+        class: serving.history().classify(
             request.head.host(),
             request.head.path(),
             cx.conns.clock.now.unix_micros(),
@@ -116,7 +119,7 @@ pub(super) fn assign<D: Driver>(
         client: ClientMark::from(exchange.log().label.client),
         is_repeatable: matches!(info.method, Method::Get | Method::Head) && !info.wants_upgrade,
     };
-    let fairness = &serving.queue.fairness;
+    let fairness = &serving.queue().fairness;
     exchange.assign(GroupAssignment {
         group,
         profile,
@@ -229,19 +232,21 @@ pub(super) fn prepare_for_moves<D: Driver>(
 /// their group may get.
 fn gets_same_request(one: &Group, other: &Group) -> bool {
     let one_changes = one
+        .transport()
         .rules
         .as_deref()
         .map(|rules| &rules.request)
         .filter(|changes| !changes.is_empty());
     let other_changes = other
+        .transport()
         .rules
         .as_deref()
         .map(|rules| &rules.request)
         .filter(|changes| !changes.is_empty());
     let has_marks = one.session_marks().or(other.session_marks()).is_some();
-    one.proxy_protocol == other.proxy_protocol
+    one.transport().proxy_protocol == other.transport().proxy_protocol
         && one_changes == other_changes
-        && (!has_marks || one.config.sticky == other.config.sticky)
+        && (!has_marks || one.config().sticky == other.config().sticky)
 }
 
 /// Returns the preference of a request for a backend of its group.

@@ -141,7 +141,7 @@ fn idle_connection_gives_its_permit_to_another_process() {
         let mut world = world(1, protocol, "", "connections_max = 1");
         assert_eq!(get(&mut world, "a.test").0, 200);
         assert_eq!(world.open_links(), 1, "{protocol}");
-        let gate = &world.tables[0].1.groups[0].backends[0].limits.gate;
+        let gate = &world.tables[0].1.groups[0].backends()[0].limits.gate;
         gate.set_part(Limited::Connections, 0);
         world.run_for(millis(3000));
         assert_eq!(world.open_links(), 0, "{protocol}");
@@ -155,7 +155,7 @@ fn names_that_backends_reject_eject_none() {
         for _ in 0..12 {
             assert_eq!(get(&mut world, "bad.test").0, 502, "{protocol}");
         }
-        let backends = &world.tables[0].1.groups[0].backends;
+        let backends = world.tables[0].1.groups[0].backends();
         let is_ejected = backends.iter().any(|backend| backend.standing.is_ejected());
         assert!(!is_ejected, "{protocol}");
     }

@@ -48,10 +48,10 @@ pub(super) fn check_released(
         space.memory_bytes.read() + space.file_bytes.read(),
     );
     for group in world.tables.iter().flat_map(|(_, table)| &table.groups) {
-        *left.entry("requests in flight").or_default() += group.load.in_flight() as u64;
-        *left.entry("places in a queue").or_default() += group.queue.waiting() as u64;
-        let gates = group.backends.iter().map(|backend| &backend.limits.gate);
-        for gate in gates.chain([&group.breaker.gate]) {
+        *left.entry("requests in flight").or_default() += group.load().in_flight() as u64;
+        *left.entry("places in a queue").or_default() += group.queue().waiting() as u64;
+        let gates = group.backends().iter().map(|backend| &backend.limits.gate);
+        for gate in gates.chain([&group.breaker().gate]) {
             let taken = gate.taken(Limited::Requests) + gate.taken(Limited::Retries);
             *left.entry("permits").or_default() += taken as u64;
         }

@@ -128,13 +128,18 @@ impl Causes {
         let changes = table.changed_groups(before);
         let mut gone = BTreeMap::new();
         for group in changes.clone().filter_map(|change| change.before) {
-            let limit = group.timeouts.removed.duration();
+            let limit = group.timeouts().removed.duration();
             let window = ClosingWindow::last_part(now.micros, limit, table.spread_percent);
-            gone.extend(group.backends.iter().map(|backend| (backend.slot, window)));
+            gone.extend(
+                group
+                    .backends()
+                    .iter()
+                    .map(|backend| (backend.slot, window)),
+            );
         }
         let mut has_new = false;
         let current = changes.filter_map(|change| change.after);
-        for backend in current.flat_map(|group| &group.backends) {
+        for backend in current.flat_map(|group| group.backends()) {
             gone.remove(&backend.slot);
             self.removed.remove(&backend.slot);
             let known = self.drained.remove(&backend.slot);
@@ -155,7 +160,7 @@ impl Causes {
         let changes = table.changed_groups_and_subsets(before);
         let previous = changes.clone().filter_map(|change| change.before);
         let mut known: BTreeMap<_, _> = previous
-            .filter_map(|group| self.rebalancers.remove_entry(&group.slot))
+            .filter_map(|group| self.rebalancers.remove_entry(&group.slot()))
             .collect();
         if self.drain.is_some() {
             return false;
@@ -164,16 +169,19 @@ impl Causes {
         for change in changes {
             // The counts of a backend do not show which connections may use which subset.
             let Some(group) = change.after.filter(|group| {
-                group.rebalances() && (group.required.is_empty() || group.policy.kind().needs_key())
+                group.rebalances()
+                    && (group.required().is_empty() || group.policy().kind().needs_key())
             }) else {
                 continue;
             };
-            let known = known.remove(&group.slot).map(|(_, rebalancer)| rebalancer);
+            let known = known
+                .remove(&group.slot())
+                .map(|(_, rebalancer)| rebalancer);
             has_new |= known.is_none();
             let mut rebalancer = known.unwrap_or_default();
             rebalancer.reconfigured();
             let index = GroupIndex(change.index as u32);
-            self.rebalancers.insert(group.slot, (index, rebalancer));
+            self.rebalancers.insert(group.slot(), (index, rebalancer));
         }
         has_new
     }
@@ -212,8 +220,8 @@ impl Causes {
         };
         self.down = table
             .whole_groups()
-            .filter(|group| group.on_down == OnDown::Close)
-            .flat_map(|group| &group.backends)
+            .filter(|group| group.transport().on_down == OnDown::Close)
+            .flat_map(|group| group.backends())
             .filter(|backend| backend.is_out())
             .filter(|backend| {
                 backend
@@ -230,7 +238,7 @@ impl Causes {
         let now = cx.conns.clock.now.unix_micros();
         let mut groups = table.whole_groups();
         let mut has_new = !self.down.is_empty()
-            || groups.any(|group| group.is_failover() && group.has_sessions_to_close());
+            || groups.any(|group| group.is_failover() && group.tiers().has_sessions_to_close());
         for (index, rebalancer) in self.rebalancers.values_mut() {
             has_new |= rebalancer.observe(table.group(*index), is_overloaded, now);
         }
@@ -265,7 +273,7 @@ impl Causes {
 
     fn rebalances(&self, placement: &Placement) -> bool {
         let group = placement.group();
-        group.is_some_and(|group| self.rebalancers.contains_key(&group.slot))
+        group.is_some_and(|group| self.rebalancers.contains_key(&group.slot()))
     }
 
     /// Returns when and how a connection goes, if it has to.
@@ -429,11 +437,14 @@ impl Causes {
         now: LoopTime,
     ) -> Option<u64> {
         let placement = session.placement;
-        let is_sticky = placement.group()?.follows_session(&placement.affinity());
+        let is_sticky = placement
+            .group()?
+            .sessions()
+            .is_followed(&placement.affinity());
         if is_sticky || !session.is_long {
             return None;
         }
-        let (index, rebalancer) = self.rebalancers.get(&placement.group()?.slot)?;
+        let (index, rebalancer) = self.rebalancers.get(&placement.group()?.slot())?;
         let held = HeldConnection {
             backend: placement.backend()?,
             key: placement.affinity().place,

@@ -27,8 +27,8 @@ impl Forecaster {
     pub(in crate::worker) fn new(table: Arc<Table>) -> Forecaster {
         let hashing = table
             .whole_groups()
-            .filter(|group| group.rebalances() && group.policy.kind().needs_key())
-            .map(|group| (Arc::clone(&group.name), Arc::clone(group)))
+            .filter(|group| group.rebalances() && group.policy().kind().needs_key())
+            .map(|group| (Arc::clone(group.shared_name()), Arc::clone(group)))
             .collect();
         Forecaster {
             owners: KeyOwners::new(&table),
@@ -71,14 +71,14 @@ impl Forecaster {
         counts.all += 1;
         if let Some((planned, key)) = self
             .hashing
-            .get(&group.name)
+            .get(group.name())
             .zip(placement.affinity().place)
-            && group.required.is_empty()
-            && !group.follows_session(&placement.affinity())
+            && group.required().is_empty()
+            && !group.sessions().is_followed(&placement.affinity())
             && let Some(home) = pick_by_key(planned, key, now.unix_micros())
         {
             counts.misplaced +=
-                u64::from(planned.backends[home.index()].address != backend.address);
+                u64::from(planned.backends()[home.index()].address != backend.address);
         }
     }
 

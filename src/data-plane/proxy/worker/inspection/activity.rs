@@ -159,7 +159,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     fn group(&self) -> Option<&Arc<str>> {
-        Some(&self.placement?.group()?.name)
+        Some(self.placement?.group()?.shared_name())
     }
 
     /// Returns the backend that serves the request. A request in a queue has left its last one.
@@ -173,17 +173,24 @@ impl<'p, D: Driver> Activity<'p, D> {
         Some((Arc::clone(self.group()?), self.backend().cloned()))
     }
 
-    /// Returns for how long it has waited for a backend, if it does so and is not a long poll.
+    /// Returns for how long it has waited for a backend, if it does so and is not a long poll. A
+    /// backend is not charged with the time in the queue.
     pub(super) fn waited_micros(&self) -> Option<u64> {
-        match self.phase? {
-            RequestPhase::Queue | RequestPhase::Connect => Some(self.age_micros),
+        let now = self.cx.conns.clock.now;
+        let waited = match self.phase? {
+            RequestPhase::Queue => return Some(self.age_micros),
+            RequestPhase::Connect => self.age_micros,
             RequestPhase::Wait => {
-                let now = self.cx.conns.clock.now;
                 let exchange = self.exchange.filter(|exchange| exchange.is_overdue(now))?;
-                Some(now.micros.saturating_sub(exchange.waiting_since()?))
+                now.micros.saturating_sub(exchange.waiting_since()?)
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        let attempt = self
+            .exchange
+            .and_then(|exchange| exchange.placement().attempt());
+        let sent_micros = attempt.map_or(0, |attempt| attempt.sent_micros);
+        Some(waited.min(now.micros.saturating_sub(sent_micros)))
     }
 
     pub(super) fn matches(&self, filter: &RequestFilter) -> bool {

@@ -1,9 +1,10 @@
 //! The ways in which an attempt chooses its backend, before it takes any permit.
 
 use weir_base::cold::unlikely;
-use weir_base::id::BackendIndex;
+use weir_base::id::{BackendIndex, BackendSlot};
 
 use super::{AttemptRequest, Kind, LocalGroup};
+use crate::backends::judgement::UrlClass;
 use crate::backends::policy::{
     AttemptedBackends, Exclusion, NoPick, PickRequest, pick, pick_fewest, sticky_pick,
 };
@@ -25,15 +26,15 @@ pub(super) fn by_policy(
         excluded,
         now_micros: request.now_micros,
         has_idle: match kind {
-            Kind::Retry if group.http2.is_none() => &|_| false,
+            Kind::Retry if group.transport().http2.is_none() => &|_| false,
             Kind::First | Kind::Hedge | Kind::Retry => request.has_idle,
         },
     };
-    if group.follows_session(&request.affinity)
+    if group.sessions().is_followed(&request.affinity)
         && kind != Kind::Hedge
         && let Some(index) = sticky_pick(group, &request.affinity, &ask)
     {
-        if group.backends[index.index()].is_full(ask.has_idle) {
+        if group.backends()[index.index()].is_full(ask.has_idle) {
             return Err(NoPick::Full);
         }
         return Ok(index);
@@ -46,34 +47,38 @@ pub(super) fn by_policy(
     found
 }
 
-/// Prefers backends without a long queue, for a request under the adaptive limit that may go to
-/// any. Policies do not see that queue, because its clients have left.
-pub(super) fn without_backlogs(
+/// Lets `choose` pick a backend whose window has room for a request under the adaptive limit. If
+/// the request can go to only one backend and has to wait for it, that becomes `awaited`.
+pub(super) fn within_windows(
     request: &AttemptRequest<'_>,
-    local: &mut LocalGroup,
-    tried: &AttemptedBackends,
+    class: UrlClass,
     excluded: Option<Exclusion<'_>>,
-    kind: Kind,
+    awaited: &mut Option<BackendSlot>,
+    choose: &mut dyn FnMut(Option<Exclusion<'_>>) -> Result<BackendIndex, NoPick>,
 ) -> Result<BackendIndex, NoPick> {
     let group = request.group;
-    if group.avoids_backlogs()
-        && let Some(limit) = &group.auto_limit
-    {
-        let is_backlogged =
-            |index: BackendIndex| limit.is_backlogged(group.backends[index.index()].slot);
-        let is_excluded =
-            |index| excluded.is_some_and(|excluded| excluded(index)) || is_backlogged(index);
-        // The only backend without a backlog may still be suspended for the one that it had.
-        let is_no_better = |index: BackendIndex| {
-            is_backlogged(index) || group.backends[index.index()].is_suspended_for_errors()
-        };
-        for passed_over in [&is_excluded as Exclusion<'_>, &is_no_better] {
-            if let Ok(index) = by_policy(request, local, tried, Some(passed_over), kind) {
+    *awaited = None;
+    let index = choose(excluded)?;
+    let preferred = &group.backends()[index.index()];
+    let has_key = group.needs_key() && request.affinity.place.is_some();
+    group
+        .auto_limit()
+        .with_windows(class, request.now_micros, |has_room| {
+            if has_room(preferred.slot) {
                 return Ok(index);
             }
-        }
-    }
-    by_policy(request, local, tried, excluded, kind)
+            if has_key || request.is_bound_to(index) || group.is_failover() {
+                *awaited = Some(preferred.slot);
+                return Err(NoPick::Full);
+            }
+            let is_unfit = |other: BackendIndex| {
+                let backend = &group.backends()[other.index()];
+                backend.tier != preferred.tier
+                    || !has_room(backend.slot)
+                    || excluded.is_some_and(|excluded| excluded(other))
+            };
+            choose(Some(&is_unfit)).map_err(|_| NoPick::Full)
+        })
 }
 
 /// Returns the backend with the fewest long connections, unless a key or a cookie decides.
@@ -88,7 +93,7 @@ pub(super) fn by_long_connections(
         excluded,
         ..PickRequest::new(tried, request.now_micros)
     };
-    if !request.group.follows_session(&request.affinity)
+    if !request.group.sessions().is_followed(&request.affinity)
         && !request.group.needs_key()
         && let Some(index) = pick_fewest(request.group, &mut local.picks, &ask)
     {

@@ -12,8 +12,7 @@ use weir_base::id::{BackendIndex, WorkerId};
 use weir_telemetry::outcome::Outcome;
 
 use super::{Attempt, Attempts, BackendPermits};
-use crate::backends::auto_limit::LimitPlace;
-use crate::backends::availability::HalfOpenProbe;
+use crate::backends::auto_limit::{AbandonedWait, LimitSlot, needed_worker};
 use crate::backends::judgement::{AttemptProgress, RequestProfile};
 use crate::backends::limit::Permit;
 use crate::backends::queue::claim::Claim;
@@ -27,6 +26,7 @@ use crate::table::Group;
 pub struct AttemptGuard {
     backend: BackendIndex,
     reason: SelectionReason,
+    has_head: bool,
     permits: BackendPermits,
     /// `None` for a relayed connection.
     progress: Option<AttemptProgress>,
@@ -37,7 +37,7 @@ pub struct AttemptGuard {
 pub struct HeldClaim {
     claim: Claim,
     in_flight: Option<InFlightGuard>,
-    place: Option<LimitPlace>,
+    slot: Option<LimitSlot>,
 }
 
 /// The places of a request whose client has left. They stay taken until this is dropped, because
@@ -45,7 +45,8 @@ pub struct HeldClaim {
 /// leaving early.
 pub struct AbandonedWork {
     in_flight: Option<InFlightGuard>,
-    place: Option<LimitPlace>,
+    slot: Option<LimitSlot>,
+    measurement: Option<AbandonedWait>,
     /// Those of the backend and of the group.
     permits: [Option<Permit>; 2],
     sent_micros: u64,
@@ -65,9 +66,6 @@ impl AttemptGuard {
         profile: RequestProfile,
         now_micros: u64,
     ) -> Self {
-        if let Some(limit) = &group.auto_limit {
-            limit.record_sent(profile, now_micros);
-        }
         let progress = AttemptProgress::begin(
             group,
             attempt.backend,
@@ -80,6 +78,7 @@ impl AttemptGuard {
             backend: attempt.backend,
             reason: attempt.reason,
             permits: attempt.permits,
+            has_head: false,
             progress: Some(progress),
         }
     }
@@ -92,6 +91,7 @@ impl AttemptGuard {
             backend: attempt.backend,
             reason: attempt.reason,
             permits: attempt.permits,
+            has_head: false,
             progress: None,
         }
     }
@@ -107,19 +107,6 @@ impl AttemptGuard {
     #[must_use]
     pub fn reason(&self) -> SelectionReason {
         self.reason
-    }
-
-    /// Reports whether the attempt tests an ejected backend.
-    #[inline]
-    #[must_use]
-    pub fn is_probe(&self) -> bool {
-        self.permits.probe.is_some()
-    }
-
-    /// Returns the half-open probe, which [`Group::record_result`] ends.
-    #[inline]
-    pub fn probe_mut(&mut self) -> &mut HalfOpenProbe {
-        &mut self.permits.probe
     }
 
     /// Removes and returns the permits.
@@ -162,23 +149,29 @@ impl AttemptGuard {
         let Some(progress) = &mut self.progress else {
             return;
         };
+        self.has_head = true;
         let outcome = Outcome::from_status(status);
         let is_served = outcome == Outcome::Served;
-        if let Some(limit) = &group.auto_limit {
-            limit.record_response(group, progress.profile(), is_served, micros, now_micros);
-        }
+        let profile = progress.profile();
+        let limit = group.auto_limit();
+        limit.record_response(group, self.backend, profile, is_served, micros, now_micros);
         progress.responded(group, self.backend, outcome, micros, now_micros);
         if unlikely(status == 101) {
             progress.upgraded(group, self.backend, now_micros);
         }
         if let Some(claim) = claim
-            && let Some(place) = claim.place.take()
+            && let Some(slot) = claim.slot.take()
         {
-            // It holds no place any more, so it must not put the other requests of its key behind.
-            if !group.queue.fairness.is_limited() {
+            // It holds no slot any more, so it must not put the other requests of its key behind.
+            if !group.queue().fairness.is_limited() {
                 claim.stop_counting();
             }
-            place.responded(is_served, micros, now_micros);
+            // If a hedge has lost, the slot is at its backend.
+            if slot.is_at(group.backends()[self.backend.index()].slot)
+                && needed_worker(group, profile.class, is_served, micros)
+            {
+                slot.responded(micros, now_micros);
+            }
         }
     }
 
@@ -214,13 +207,15 @@ impl AttemptGuard {
     /// Records for the adaptive limit that the response is no longer awaited after `micros`.
     #[cold]
     pub fn given_up(&self, group: &Group, micros: u64, now_micros: u64) {
-        if let (Some(limit), Some(progress)) = (&group.auto_limit, &self.progress) {
-            limit.record_departure(group, progress.profile(), micros, now_micros);
+        if let Some(progress) = &self.progress {
+            let limit = group.auto_limit();
+            limit.record_departure(group, self.backend, progress.profile(), micros, now_micros);
         }
     }
 
     /// Takes what the attempt holds of any limit, because its client has left `micros` after it was
-    /// sent and the backend may work on. Returns `None` if no limit applies.
+    /// sent and the backend may work on. Returns `None` if no limit applies, and its response
+    /// would show nothing.
     #[cold]
     pub fn take_work(
         &mut self,
@@ -230,33 +225,41 @@ impl AttemptGuard {
         micros: u64,
         now_micros: u64,
     ) -> Option<AbandonedWork> {
-        let usual = group
-            .history
-            .usual_time(self.progress.as_ref()?.profile().class);
+        let profile = self.progress.as_ref()?.profile();
+        let measurement = if self.has_head {
+            None
+        } else {
+            group
+                .auto_limit()
+                .measure(group, self.backend, profile, micros)
+        };
+        let usual = group.history().usual_time(profile.class);
         let expected = usual
             .unwrap_or(AbandonedWork::UNKNOWN)
             .min(AbandonedWork::HELD_MAX);
         let sent_micros = now_micros.saturating_sub(micros);
-        let (in_flight, place) = claim.map_or((None, None), |claim| {
-            (claim.in_flight.take(), claim.place.take())
+        let (in_flight, slot) = claim.map_or((None, None), |claim| {
+            (claim.in_flight.take(), claim.slot.take())
         });
         let work = AbandonedWork {
             in_flight,
-            place,
+            slot,
+            measurement,
             permits: [self.permits.request.take(), attempts.permit.take()],
             sent_micros,
             expected_end_micros: sent_micros + expected.as_micros() as u64,
-            pieces_left: if group.queue.fairness.is_limited() {
+            pieces_left: if group.queue().fairness.is_limited() {
                 AbandonedWork::PIECES_MAX
             } else {
                 0
             },
         };
-        (work.in_flight.is_some() || work.permits.iter().any(Option::is_some)).then_some(work)
+        let holds_any = work.in_flight.is_some() || work.permits.iter().any(Option::is_some);
+        (holds_any || work.measurement.is_some()).then_some(work)
     }
 
     /// Ends all counts, and offers the free capacity to waiting requests. `claim` is `None` if the
-    /// request has none, or goes on with another attempt. A half-open probe is kept for its result.
+    /// request has none, or goes on with another attempt.
     #[inline(always)]
     pub fn end(&mut self, group: &Group, claim: Option<&mut HeldClaim>) {
         if let Some(claim) = claim {
@@ -267,13 +270,13 @@ impl AttemptGuard {
         }
         // A permit notifies the queue when it is returned. There is no permit if the backend
         // reports its own capacity, or if the request began before there was a limit.
-        let queue = &group.queue.waiting;
+        let queue = &group.queue().waiting;
         if self.permits.request.take().is_none() && unlikely(!queue.is_empty()) {
-            match group.breaker.requests_max() {
+            match group.breaker().requests_max() {
                 Some(_) => queue.release(FreedCapacity::Request),
                 None => queue.release_at(
                     FreedCapacity::Request,
-                    group.backends[self.backend.index()].slot,
+                    group.backends()[self.backend.index()].slot,
                 ),
             }
         }
@@ -286,7 +289,7 @@ impl HeldClaim {
         HeldClaim {
             claim,
             in_flight: None,
-            place: None,
+            slot: None,
         }
     }
 
@@ -295,22 +298,24 @@ impl HeldClaim {
         self.claim
     }
 
-    /// Counts the request as in flight for its key and for the adaptive limit, unless it already
-    /// is.
+    /// Counts the request as in flight for its key, unless it already is, and for the window of the
+    /// backend of its newest attempt.
     pub fn count_in_flight(
         &mut self,
         group: &Group,
         backend: BackendIndex,
         profile: Option<RequestProfile>,
     ) {
-        if let (None, Some(limit), Some(profile)) = (&self.place, &group.auto_limit, profile) {
-            self.place = limit.take_place(profile.class, group, &group.backends[backend.index()]);
+        let is_throttled = group.throttles(profile);
+        if is_throttled && let Some(profile) = profile {
+            let backend = group.backends()[backend.index()].slot;
+            self.slot = group.auto_limit().take_slot(backend, profile.class);
         }
-        let bypasses_limit = self.place.is_none()
+        let bypasses_limit = !is_throttled
             && !group.throttled_classes().is_empty()
-            && !group.queue.fairness.is_limited();
+            && !group.queue().fairness.is_limited();
         if self.in_flight.is_none() && !bypasses_limit {
-            self.in_flight = Some(group.queue.waiting.count_in_flight(&self.claim));
+            self.in_flight = Some(group.queue().waiting.count_in_flight(&self.claim));
         }
     }
 
@@ -321,7 +326,7 @@ impl HeldClaim {
 
     pub fn stop_counting(&mut self) {
         self.in_flight = None;
-        self.place = None;
+        self.slot = None;
     }
 }
 
@@ -347,7 +352,8 @@ impl AbandonedWork {
         let load = self.in_flight.as_ref().map_or(0, InFlightGuard::key_load);
         (load <= Self::TRUSTED_MAX).then(|| AbandonedWork {
             in_flight: None,
-            place: None,
+            slot: None,
+            measurement: None,
             permits: std::mem::take(&mut self.permits),
             sent_micros: self.sent_micros,
             expected_end_micros: self
@@ -355,6 +361,16 @@ impl AbandonedWork {
                 .min(self.sent_micros + Self::TRUSTED_MICROS_MAX),
             pieces_left: 0,
         })
+    }
+
+    /// Returns how long the response of the backend is awaited.
+    #[must_use]
+    pub fn wait_max(&self) -> Duration {
+        match &self.slot {
+            Some(slot) if self.permits.iter().all(Option::is_none) => slot.wait_max(),
+            _ => None,
+        }
+        .unwrap_or(Self::HELD_MAX)
     }
 
     /// Returns when the work is probably done, if the backend does not tell.
@@ -370,23 +386,23 @@ impl AbandonedWork {
         self.pieces_left -= 1;
         // From here on, the backend is done when it closes the connection.
         self.expected_end_micros = now_micros;
-        self.return_place(now_micros);
+        self.record_response(now_micros);
         true
     }
 
     /// Returns the places, because the backend has responded.
     pub fn responded(mut self, now_micros: u64) {
         self.in_flight = None;
-        self.return_place(now_micros);
+        self.record_response(now_micros);
     }
 
-    fn return_place(&mut self, now_micros: u64) {
-        if let Some(place) = self.place.take() {
-            place.responded(
-                false,
-                now_micros.saturating_sub(self.sent_micros),
-                now_micros,
-            );
+    fn record_response(&mut self, now_micros: u64) {
+        let micros = now_micros.saturating_sub(self.sent_micros);
+        if let Some(measurement) = self.measurement.take() {
+            measurement.responded(micros, now_micros);
+        }
+        if let Some(slot) = self.slot.take() {
+            slot.responded(micros, now_micros);
         }
     }
 }

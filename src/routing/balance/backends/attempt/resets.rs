@@ -66,10 +66,10 @@ pub(super) fn substitute(
         return picked;
     }
     let ask = PickRequest::new(tried, request.now_micros);
-    let substitute = group.backends[failed.index()].standing.substitute();
+    let substitute = group.backends()[failed.index()].standing.substitute();
     substitute.choose(picked, request.now_micros, |index| {
         sticky_allowed(group, index, &ask) && {
-            let backend = &group.backends[index.index()];
+            let backend = &group.backends()[index.index()];
             may_accept(backend) && !backend.is_full(ask.has_idle) && !backend.is_failing()
         }
     })

@@ -9,7 +9,9 @@ use weir_telemetry::stats::{BackendStats, PerWorker};
 
 use super::*;
 use crate::backends::availability::{Availability, BreakerState};
+use crate::backends::availability::{ClientMark, ExchangeResult};
 use crate::backends::breaker::{Overflow, without_limits};
+use crate::backends::judgement::EjectionCause;
 use crate::backends::limit::Limited;
 use crate::backends::policy::tests::{WORKERS, changed};
 use crate::backends::retry_budget::RetryAllowance;
@@ -44,7 +46,7 @@ impl Case {
                 change(index, backend);
             },
         );
-        group.retry_allowance = RetryAllowance {
+        group.parts_mut().attempts.retry_allowance = RetryAllowance {
             percent: 0,
             floor: 10,
         };
@@ -53,12 +55,17 @@ impl Case {
 
     /// Returns the limits of the group, none at first.
     fn limits(&mut self) -> &mut BreakerConfig {
-        self.group.breaker.limits.get_or_insert_with(without_limits)
+        self.group
+            .parts_mut()
+            .capacity
+            .breaker
+            .limits
+            .get_or_insert_with(without_limits)
     }
 
     fn from_group(group: Group) -> Case {
         Case {
-            local: LocalGroup::new(1, WORKER, group.slot),
+            local: LocalGroup::new(1, WORKER, group.slot()),
             group,
             attempts: Attempts::default(),
             affinity: Affinity::default(),
@@ -77,7 +84,7 @@ impl Case {
             now_micros: self.now_micros,
             affinity: self.affinity,
             text: None,
-            retries_max: self.group.retries_max,
+            retries_max: self.group.attempts().retries_max,
             has_idle: &|slot| idle.contains(&slot.0),
         };
         make(&mut self.attempts, &request, &mut self.local)
@@ -120,13 +127,13 @@ impl Case {
     }
 
     fn stats(&self, backend: BackendIndex) -> &BackendStats {
-        self.group.backends[backend.index()]
+        self.group.backends()[backend.index()]
             .stats
             .for_worker(WORKER)
     }
 
     fn sum(&self, count: impl Fn(&BackendStats) -> u64) -> u64 {
-        let all = self.group.backends.iter();
+        let all = self.group.backends().iter();
         all.map(|backend| count(backend.stats.for_worker(WORKER)))
             .sum()
     }
@@ -135,21 +142,27 @@ impl Case {
         self.sum(|stats| stats.retries.read())
     }
 
-    fn eject(&self, backend: u32, permits: u32) {
-        let standing = &self.group.backends[backend as usize].standing;
-        standing.eject();
-        standing.grant_half_open_permits(permits);
+    fn eject(&self, backend: usize) {
+        let backend = &self.group.backends()[backend];
+        self.group
+            .judge()
+            .eject(backend, EjectionCause::ConnectFailures, 0);
     }
 
     fn taken(&self, backend: BackendIndex, what: Limited) -> u32 {
-        self.group.backends[backend.index()].limits.gate.taken(what)
+        self.group.backends()[backend.index()]
+            .limits
+            .gate
+            .taken(what)
     }
 }
 
 /// Gives a backend a limit that its policy does not know, so that the pick offers the backend even
 /// when it is full, as if another worker had taken the last permit at that moment.
 fn surprise(group: &mut Group, backend: u32, requests_max: u32) {
-    group.backends[backend as usize].limits.requests_max = Some(requests_max);
+    group.parts_mut().backends[backend as usize]
+        .limits
+        .requests_max = Some(requests_max);
 }
 
 fn one_request(_: u32, backend: &mut Backend) {
@@ -165,7 +178,7 @@ fn first_attempt_without_limits_holds_nothing() {
     let mut case = Case::new(2);
     let attempt = case.send();
     assert_eq!(attempt.reason, SelectionReason::Policy);
-    assert!(attempt.permits.request.is_none() && !attempt.permits.probe.is_some());
+    assert!(attempt.permits.request.is_none());
     assert!(matches!(attempt.connection, Some([None, None])));
     assert_eq!((case.attempts.retries(), case.attempts.tried()), (0, 1));
     assert!(case.attempts.more.is_none(), "nothing is allocated");
@@ -197,7 +210,7 @@ fn sticky_client_whose_backend_failed_goes_elsewhere() {
 fn sticky_client_whose_backend_is_in_maintenance_goes_by_policy() {
     let mut case = Case::new(2);
     case.affinity.preferred = Some(BackendIndex(1));
-    case.group.backends[1].standing.set(Availability {
+    case.group.backends()[1].standing.set(Availability {
         state: BackendState::Maint,
         ..Availability::default()
     });
@@ -231,7 +244,7 @@ fn new_connection_takes_permits_of_backend_and_group() {
     let mut case = Case::with(1, |_, backend| backend.limits.connections_max = Some(9));
     case.limits().connections_max = Some(1);
     let attempt = case.send();
-    let for_group = |case: &Case| case.group.breaker.gate.taken(Limited::Connections);
+    let for_group = |case: &Case| case.group.breaker().gate.taken(Limited::Connections);
     assert_eq!(for_group(&case), 1);
     case.begin();
     assert_eq!(case.rejection(), Some(Fault::GroupFull));
@@ -279,7 +292,12 @@ fn full_group_is_reported_as_full() {
 #[test]
 fn group_without_available_backend_is_reported_as_such() {
     let mut case = Case::new(2);
-    (0..2).for_each(|backend| case.eject(backend, 0));
+    for backend in case.group.backends() {
+        backend.standing.set(Availability {
+            available: false,
+            ..Availability::default()
+        });
+    }
     assert_eq!(case.rejection(), Some(Fault::NoBackend));
 }
 
@@ -302,85 +320,26 @@ fn request_permit_is_returned_if_no_connection_is_permitted() {
 }
 
 #[test]
-fn half_open_permit_is_returned_if_the_backend_is_full() {
+fn ejected_backend_is_used_if_no_other_is_left() {
     let mut case = Case::new(1);
-    surprise(&mut case.group, 0, 0);
-    case.eject(0, 1);
-    assert_eq!(case.rejection(), Some(Fault::GroupFull));
-    assert!(case.group.backends[0].standing.has_half_open_permits());
-}
-
-#[test]
-fn half_open_backend_gets_as_many_probes_as_permitted() {
-    let mut case = Case::new(1);
-    case.eject(0, 2);
-    let probes = [case.send(), case.send()];
-    for probe in &probes {
-        assert_eq!(probe.reason, SelectionReason::HalfOpenProbe);
-        assert!(probe.permits.probe.is_some());
-    }
-    assert_eq!(case.rejection(), Some(Fault::NoBackend));
-    drop(probes);
-    assert!(case.next().is_ok(), "probes without a result come back");
-}
-
-#[test]
-fn probe_that_passes_or_fails_for_several_clients_is_spent_and_reported() {
-    // Each probe, with its client and what is reported.
-    let [well, failed] = [ExchangeResult::Responded, ExchangeResult::ServerFailed];
-    let of_many = [
-        (failed, 1, None),
-        (failed, 2, None),
-        (failed, 1, None),
-        (failed, 3, Some(false)),
-    ];
-    for probes in [&[(well, 1, Some(true))][..], &of_many] {
-        let mut case = Case::new(1);
-        case.eject(0, 1);
-        for (result, client, passed) in probes {
-            let mut attempt = case.send();
-            let (index, probe) = (attempt.backend, &mut attempt.permits.probe);
-            let client = || ClientMark::from(*client);
-            let report = case
-                .group
-                .record_result(index, WORKER, *result, client, probe);
-            let backend = BackendSlot(0);
-            let expected = passed.map(|passed| HealthReport::Probed { backend, passed });
-            assert_eq!(report, expected);
-            drop(attempt);
-            let is_left = case.group.backends[0].standing.has_half_open_permits();
-            assert_eq!(is_left, passed.is_none());
-            case.begin();
-        }
-    }
-}
-
-#[test]
-fn panic_mode_admits_an_ejected_backend_without_a_probe() {
-    let mut case = Case::new(1);
-    case.eject(0, 0);
-    case.group.standing.set_panicking(true);
-    let attempt = case.send();
-    assert!(!attempt.permits.probe.is_some());
-    assert_eq!(attempt.reason, SelectionReason::Policy);
+    case.eject(0);
+    assert_eq!(case.send().backend, BackendIndex(0));
 }
 
 #[test]
 fn failures_that_eject_a_backend_are_reported_once() {
     let case = Case::new(2);
     let record = |backend, result| {
-        let (index, probe) = (BackendIndex(backend), &mut HalfOpenProbe::default());
+        let index = BackendIndex(backend);
         let client = || ClientMark::from(1);
         case.group
-            .record_result(index, WORKER, result, client, probe)
+            .judge()
+            .record_result(index, WORKER, result, client, 0)
     };
     assert_eq!(record(1, ExchangeResult::Connected), None);
     let failed = ExchangeResult::ConnectFailed;
     assert_eq!([(); 2].map(|()| record(0, failed)), [None, None]);
-    let ejected = HealthReport::Ejected {
-        backend: BackendSlot(0),
-        cause: EjectionCause::ConnectFailures,
-    };
+    let ejected = HealthReport::Ejected(BackendSlot(0));
     assert_eq!(record(0, failed), Some(ejected));
     assert_eq!(record(0, failed), None);
 }
@@ -389,7 +348,7 @@ fn failures_that_eject_a_backend_are_reported_once() {
 fn open_breaker_rejects_before_a_backend_is_chosen() {
     let mut case = Case::with(1, one_request);
     opens_on_errors(case.limits());
-    case.group.standing.set_breaker(BreakerState::Open, 0);
+    case.group.standing().set_breaker(BreakerState::Open, 0);
     let before = case.local.picks;
     assert_eq!(case.rejection(), Some(Fault::BreakerOpen));
     assert_eq!(case.local.picks, before);
@@ -410,13 +369,13 @@ fn request_limit_of_the_group_rejects_and_is_free_after_the_request() {
 fn waiting_request_holds_no_permit_of_the_group_and_counts_once_for_the_budget() {
     let mut case = Case::with(1, one_request);
     case.limits().stored.requests_max = Some(2);
-    case.group.retry_allowance = RetryAllowance {
+    case.group.parts_mut().attempts.retry_allowance = RetryAllowance {
         percent: 100,
         floor: 0,
     };
     let running = case.send();
     let _attempts = std::mem::take(&mut case.attempts);
-    let taken = |case: &Case| case.group.breaker.gate.taken(Limited::Requests);
+    let taken = |case: &Case| case.group.breaker().gate.taken(Limited::Requests);
     for _ in 0..3 {
         assert_eq!(case.rejection(), Some(Fault::GroupFull));
         case.attempts.wait();
@@ -425,7 +384,7 @@ fn waiting_request_holds_no_permit_of_the_group_and_counts_once_for_the_budget()
     drop(running);
     case.send();
     assert_eq!(taken(&case), 2);
-    let allowance = case.group.retry_allowance;
+    let allowance = case.group.attempts().retry_allowance;
     let second = case.now_micros / SECOND;
     let budget = &mut case.local.budget;
     (0..2).for_each(|_| budget.charge(second));
@@ -449,7 +408,7 @@ fn retries_go_to_other_backends_until_their_number_is_reached() {
 #[test]
 fn exhausted_retries_are_noticed_before_any_permit_is_taken() {
     let mut case = Case::new(2);
-    case.group.retries_max = 0;
+    case.group.parts_mut().attempts.retries_max = 0;
     case.send_in_vain();
     assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     assert_eq!(case.sum(|stats| stats.retries_rejected.read()), 0);
@@ -495,7 +454,7 @@ fn retry_is_counted_at_the_backend_that_failed_when_it_is_sent() {
 #[test]
 fn retry_is_charged_once_when_it_is_sent() {
     let mut case = Case::new(2);
-    case.group.retry_allowance.floor = 1;
+    case.group.parts_mut().attempts.retry_allowance.floor = 1;
     case.send_in_vain();
     for _ in 0..5 {
         assert!(case.next().is_ok(), "choosing costs nothing");
@@ -510,13 +469,13 @@ fn retry_is_charged_once_when_it_is_sent() {
 #[test]
 fn retry_without_budget_returns_its_permits() {
     let mut case = Case::with(2, one_request);
-    case.group.retry_allowance.floor = 0;
+    case.group.parts_mut().attempts.retry_allowance.floor = 0;
     case.limits().retries_max = Some(1);
     case.send_in_vain();
     assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
     let free = |backend| case.taken(BackendIndex(backend), Limited::Requests) == 0;
     assert!(free(0) && free(1));
-    let gate = &case.group.breaker.gate;
+    let gate = &case.group.breaker().gate;
     assert_eq!(gate.taken(Limited::Retries), 0, "the budget comes first");
 }
 
@@ -530,7 +489,7 @@ fn retry_limit_of_the_group_holds_until_the_retried_request_ends() {
     let retried = std::mem::take(&mut case.attempts);
     case.send_in_vain();
     assert_eq!(case.rejection(), Some(Fault::ConnectFailed));
-    assert_eq!(case.group.breaker.overflows.read(Overflow::Retries), 1);
+    assert_eq!(case.group.breaker().overflows.read(Overflow::Retries), 1);
     drop(retried);
     assert!(case.next().is_ok());
 }
@@ -583,7 +542,7 @@ fn retry_that_could_not_connect_for_lack_of_a_resource_is_charged_once() {
 #[test]
 fn hedge_goes_to_another_backend_and_is_charged_when_sent() {
     let mut case = Case::new(2);
-    case.group.retry_allowance.floor = 1;
+    case.group.parts_mut().attempts.retry_allowance.floor = 1;
     case.idle = vec![0, 1];
     let first = case.send().backend;
     drop(case.hedge().expect("choosing costs nothing"));
@@ -601,13 +560,12 @@ fn hedge_goes_to_another_backend_and_is_charged_when_sent() {
 }
 
 #[test]
-fn hedge_is_never_a_half_open_probe() {
+fn hedge_is_never_a_probe() {
     let mut case = Case::new(2);
     case.affinity.preferred = Some(BackendIndex(0));
     case.send();
-    case.eject(1, 1);
+    case.eject(1);
     assert!(case.hedge().is_none());
-    assert!(case.group.backends[1].standing.has_half_open_permits());
 }
 
 #[test]
@@ -653,14 +611,14 @@ fn permits_of_a_request_are_free_when_it_ends() {
         case.begin();
     }
     for what in [Limited::Connections, Limited::Requests, Limited::Retries] {
-        assert_eq!(case.group.breaker.gate.taken(what), 0, "{what:?}");
+        assert_eq!(case.group.breaker().gate.taken(what), 0, "{what:?}");
     }
 }
 
 #[test]
 fn backend_that_got_the_request_stays_excluded_after_a_pause_without_same_backend() {
     let mut case = Case::new(2);
-    Arc::make_mut(&mut case.group.retry).same_backend = false;
+    Arc::make_mut(&mut case.group.parts_mut().attempts.retry).same_backend = false;
     let first = case.send().backend;
     case.attempts.failed(first, Fault::UpstreamAborted);
     let refusing = case.send_in_vain();

@@ -1,290 +1,239 @@
-//! Decides when the adaptive limit starts, and to which URL classes it applies.
+//! Finds evidence that requests wait in a queue inside the backends.
 //!
-//! Nothing is counted until a client gives up. That begins a [`Survey`] of about a second, which
-//! compares the requests of each class with its prompt responses and its losses. A busy class that
-//! responds promptly leaves the survey early, so that workers rarely meet at the lock.
+//! A queue delays every request, so one prompt response ends the evidence of its URL class. A queue
+//! that grows also delays each response more than the earlier ones. A pause or a slow database does
+//! that only once, and long polls never.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::{ResponseWait, late_after};
 use crate::backends::availability::ClientMark;
-use crate::backends::judgement::{
-    CLASSES, ClassSet, POLL_MILLIS_MIN, RequestProfile, UrlClass, WORK_MILLIS_MIN,
-};
+use crate::backends::judgement::{ClassSet, UrlClass};
 
-/// No response that is this quick is late.
-pub(super) const LATE_MIN: Duration = Duration::from_millis(100);
+/// Late responses are compared in blocks of at least this many, and of at least this duration.
+const BLOCK_LENGTH: usize = 8;
+const BLOCK_TIME: Duration = Duration::from_millis(500);
 
-/// A quicker response may come from a cache or a file, and need no worker.
-pub(super) const WORK_MIN: Duration = Duration::from_millis(WORK_MILLIS_MIN as u64);
+/// The delay has risen if the least of a block exceeds the median of an earlier one by a quarter.
+/// That one is up to this old, because backends that share their CPU slow down gradually.
+const LEVEL_TIME: Duration = Duration::from_secs(4);
 
-/// A class with slower responses may consist of long polls.
-const POLL_MIN: Duration = Duration::from_millis(POLL_MILLIS_MIN as u64);
+/// The number of times that the delay must have risen. A step makes one.
+const RISES_MIN: u8 = 2;
 
-/// A survey gives no result before the first of these times. It ends after the second if it has
-/// seen enough requests, and else after the third.
-const SURVEY_MIN: Duration = Duration::from_millis(500);
-const SURVEY_USUAL: Duration = Duration::from_millis(1500);
-const SURVEY_MAX: Duration = Duration::from_secs(10);
-const REQUESTS_ENOUGH: u32 = 20;
+/// The number of clients that must have given up, unless the group has fewer.
+const CLIENTS_MIN: usize = 3;
 
-const LOSSES_MIN: u32 = 5;
+/// Late requests and lost clients count for this long.
+const MEMORY: Duration = Duration::from_secs(5);
 
-/// How the wait for the head of a response has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WaitResult {
-    /// The response has needed no worker, so it shows nothing.
-    CacheHit,
-    Prompt,
-    /// The response was neither prompt nor late.
-    Slow,
-    Late,
-    /// The client left before the response was late.
-    Cancelled,
-    /// The client gave up, although a later request was served. That is normal for long polls, and
-    /// for backends that are slow but not full.
-    Overtaken,
-    /// The client gave up, and no later request was served.
-    Lost,
-    /// The same after a short wait, or in a class that may consist of long polls.
-    Unanswered,
+/// The late requests of a group, or of one backend.
+#[derive(Default)]
+pub(super) struct Detector {
+    streaks: BTreeMap<UrlClass, Streak>,
+    /// The delays of the current block of responses, and when it began.
+    block: Vec<Duration>,
+    block_began: Duration,
+    /// The median delay of an earlier block, and when another replaces it.
+    level: Duration,
+    level_end: Duration,
+    /// The latest clients that gave up, each once.
+    lost: Vec<LostClient>,
+    /// The first clients that were seen at all.
+    seen: Vec<ClientMark>,
 }
 
-/// The wait of one request at its backend.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ResponseWait {
-    pub(super) profile: RequestProfile,
-    pub(super) took: Duration,
-    /// The usual time of its class.
-    pub(super) usual: Option<Duration>,
-    pub(super) result: WaitResult,
-}
-
-/// The findings that start a limit.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct OverloadEvidence {
-    /// The usual time of the requests that were lost.
-    pub(super) usual: Duration,
-    /// The mean time after which they were lost.
-    pub(super) patience: Duration,
-    /// Requests a second.
-    pub(super) rate: f32,
-    /// Late responses a second.
-    pub(super) throughput: f32,
-}
-
-pub(super) struct Survey {
+/// The requests of a class since its last prompt response.
+struct Streak {
+    /// The usual time before they were late.
+    usual: Duration,
+    was_reliable: bool,
+    length: usize,
     began: Duration,
-    watched: ClassSet,
-    sent: u32,
-    /// The requests whose clients have given up, and those that got a response from a worker.
-    deserted: RequestTally,
-    answered: RequestTally,
-    classes: Box<[ClassTally; CLASSES]>,
+    updated: Duration,
+    /// When the newest of them was sent.
+    sent: Duration,
+    /// The least by which they have lately exceeded the usual time.
+    delay: Duration,
+    /// How often the delay has risen. It never falls, because clients that leave hide the rest of
+    /// the rise.
+    rises: u8,
+    has_responses: bool,
 }
 
-#[derive(Clone, Copy, Default)]
-struct ClassTally {
-    usual: Option<Duration>,
-    prompt: u32,
-    slow: u32,
-    late: u32,
-    cancelled: u32,
-    unanswered: u32,
-    sent: RequestTally,
-    /// All losses, and the sum of their times.
-    given_up: u32,
+struct LostClient {
+    client: ClientMark,
     waited: Duration,
-    lost: RequestTally,
+    left: Duration,
 }
 
-/// A number of requests, and roughly the set of their clients.
-#[derive(Clone, Copy, Default)]
-struct RequestTally {
-    requests: u32,
-    clients: u128,
+/// A URL class whose requests are all late, while clients give up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Evidence {
+    pub(super) class: UrlClass,
+    pub(super) usual: Duration,
+    pub(super) delay: Duration,
+    /// The least that a client waited before it gave up.
+    pub(super) patience: Duration,
+    /// True if the delay has kept growing, and false if it came at once.
+    pub(super) has_grown: bool,
 }
 
-impl ResponseWait {
-    pub(super) fn is_loss(&self) -> bool {
-        matches!(
-            self.result,
-            WaitResult::Lost | WaitResult::Unanswered | WaitResult::Overtaken
-        )
-    }
-}
-
-impl Survey {
-    pub(super) fn new(began: Duration) -> Survey {
-        Survey {
-            began,
-            watched: ClassSet::ALL,
-            sent: 0,
-            deserted: RequestTally::default(),
-            answered: RequestTally::default(),
-            classes: Box::new([ClassTally::default(); CLASSES]),
+impl Detector {
+    pub(super) fn record(&mut self, sample: &ResponseWait, now: Duration) {
+        if self.seen.len() < CLIENTS_MIN && !self.seen.contains(&sample.client) {
+            self.seen.push(sample.client);
+        }
+        match (self.extend_streak(sample, now), sample.has_response) {
+            (Some(delay), true) => self.add_response(delay, now),
+            (Some(_), false) => self.add_lost(sample, now),
+            (None, true) => _ = self.streaks.remove(&sample.class),
+            (None, false) => {}
         }
     }
 
-    /// Returns the classes whose requests it still needs to see.
+    /// Forgets what is too old to count.
+    pub(super) fn expire(&mut self, now: Duration) {
+        self.streaks
+            .retain(|_, streak| now < streak.updated + MEMORY);
+        self.lost.retain(|lost| now < lost.left + MEMORY);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.streaks.is_empty()
+    }
+
+    /// Returns the classes whose prompt responses matter. To learn whether the group has other
+    /// clients than the lost ones, those of all classes do.
     pub(super) fn watched(&self) -> ClassSet {
-        self.watched
-    }
-
-    pub(super) fn is_over(&self, now: Duration) -> bool {
-        let age = now.saturating_sub(self.began);
-        age >= SURVEY_MAX || age >= SURVEY_USUAL && self.sent >= REQUESTS_ENOUGH
-    }
-
-    pub(super) fn count_sent(&mut self, profile: RequestProfile) {
-        self.sent += 1;
-        self.classes[profile.class.index()].sent.add(profile.client);
-    }
-
-    pub(super) fn count(&mut self, wait: &ResponseWait) {
-        let RequestProfile { class, client, .. } = wait.profile;
-        let tally = &mut self.classes[class.index()];
-        tally.usual = wait.usual;
-        match wait.result {
-            WaitResult::CacheHit => {
-                tally.sent.requests = tally.sent.requests.saturating_sub(1);
-            }
-            WaitResult::Prompt => tally.prompt += 1,
-            WaitResult::Slow => tally.slow += 1,
-            WaitResult::Late => tally.late += 1,
-            WaitResult::Cancelled => tally.cancelled += 1,
-            WaitResult::Overtaken => {}
-            WaitResult::Unanswered => tally.unanswered += 1,
-            WaitResult::Lost => tally.lost.add(client),
+        if self.seen.len() < CLIENTS_MIN && self.streaks.values().any(|streak| streak.length > 1) {
+            return ClassSet::ALL;
         }
-        if wait.is_loss() {
-            tally.given_up += 1;
-            tally.waited += wait.took;
-            self.deserted.add(client);
-        }
-        let is_response = matches!(
-            wait.result,
-            WaitResult::Prompt | WaitResult::Slow | WaitResult::Late
-        );
-        if is_response && wait.usual >= Some(WORK_MIN) {
-            self.answered.add(client);
-        }
-        if tally.prompt >= 2 * REQUESTS_ENOUGH && !tally.is_late() {
-            self.watched = self.watched.without(class);
-        }
+        self.streaks.keys().copied().collect()
     }
 
-    pub(super) fn is_late(&self, class: UrlClass, now: Duration) -> bool {
-        now >= self.began + SURVEY_MIN
-            && self.watched.contains(class)
-            && self.classes[class.index()].is_late()
+    /// Returns the classes that have had at least `length` late requests in a row.
+    pub(super) fn late_classes(&self, length: usize) -> ClassSet {
+        let streaks = self.streaks.iter();
+        let late = streaks.filter(|(_, streak)| streak.length >= length);
+        late.map(|(class, _)| *class).collect()
     }
 
-    /// Reports whether a class that is usually prompt gets no responses, only clients that give up.
-    /// That starts no limit if other classes are served. But it may be what fills the backends.
-    pub(super) fn is_deserted(&self, class: UrlClass, now: Duration) -> bool {
-        let tally = &self.classes[class.index()];
-        tally.given_up > 0
-            && now >= self.began + SURVEY_MIN
-            && tally.prompt + tally.slow == 0
-            && tally.usual.is_some_and(|usual| usual < POLL_MIN)
+    pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
+        Some(self.streaks.get(&class)?.usual)
     }
 
-    /// Reports whether nearly all clients give up, not counting those that need no worker. The
-    /// requests of one client do not outweigh many others that are served.
-    pub(super) fn has_few_responses(&self) -> bool {
-        self.deserted.requests >= REQUESTS_ENOUGH + 8 * self.answered.requests
-            && self.deserted.client_count() >= self.answered.client_count()
+    /// Returns when the newest late request of a class was sent, if none was prompt since.
+    pub(super) fn newest_late(&self, class: UrlClass) -> Option<Duration> {
+        Some(self.streaks.get(&class)?.sent)
     }
 
-    pub(super) fn late_classes(&self, now: Duration) -> ClassSet {
-        self.watched
-            .iter()
-            .filter(|class| self.is_late(*class, now))
-            .collect()
+    /// Reports whether the responses to abandoned requests could show a growing delay.
+    pub(super) fn awaits_responses(&self) -> bool {
+        let mut streaks = self.streaks.values();
+        streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
     }
 
-    /// Returns evidence if the late classes lose a quarter of their requests, or of their clients.
-    /// Counting only requests, a patient flood would hide the losses of everybody else.
-    pub(super) fn find_overload(&self, now: Duration) -> Option<OverloadEvidence> {
-        let mut all = ClassTally::default();
-        let mut responses = 0;
-        let mut usual_times = Vec::new();
-        for class in self.late_classes(now).iter() {
-            let tally = &self.classes[class.index()];
-            all.sent.merge(tally.sent);
-            all.given_up += tally.given_up;
-            all.prompt += tally.prompt;
-            all.late += tally.late;
-            responses += tally.prompt + tally.slow + tally.late;
-            all.lost.merge(tally.lost);
-            all.waited += tally.waited;
-            // A client that invents URLs must not outvote the others.
-            let votes = 1 + CLASSES * tally.lost.client_count().min(LOSSES_MIN) as usize;
-            usual_times.extend(std::iter::repeat_n(tally.usual, votes).flatten());
-        }
-        let loses_quarter = |count: fn(RequestTally) -> u32| {
-            count(all.lost) >= LOSSES_MIN && 4 * count(all.lost) >= count(all.sent)
-        };
-        // This needs no knowledge of what is usual. It also holds for backends that share their CPU
-        // among all requests, and so still serve the smallest ones.
-        let worked: u32 = self
-            .classes
-            .iter()
-            .filter(|tally| tally.usual >= Some(WORK_MIN))
-            .map(|tally| tally.prompt + tally.slow)
-            .sum();
-        let loses_most = all.given_up >= REQUESTS_ENOUGH + 4 * all.late + 8 * worked
-            && 4 * all.given_up >= 3 * all.sent.requests;
-        // With little traffic, a few clients can give up together by chance.
-        let is_chance = all.lost.requests < LOSSES_MIN + 2 * all.prompt;
-        let is_overloaded = loses_most
-            || !is_chance
-                && (loses_quarter(|tally| tally.requests)
-                    || loses_quarter(RequestTally::client_count));
-        // Late responses alone are no overload while they come as often as the requests.
-        let keeps_up = all.given_up < LOSSES_MIN && 3 * responses >= 2 * all.sent.requests;
-        if !is_overloaded || keeps_up || all.sent.requests < LOSSES_MIN {
+    /// Returns the best evidence of a queue. Only a class that was reliable can show a sudden
+    /// delay, because long polls look the same.
+    pub(super) fn evidence(&self) -> Option<Evidence> {
+        if self.lost.len() < self.seen.len() {
             return None;
         }
-        usual_times.sort_unstable();
-        let median = usual_times.get(usual_times.len().saturating_sub(1) / 2);
-        let patience = all.waited / all.given_up;
-        let seconds = (now - self.began).as_secs_f32();
-        Some(OverloadEvidence {
-            throughput: all.late as f32 / seconds,
-            usual: median.copied().unwrap_or(patience / 8),
-            patience,
-            rate: self.sent as f32 / seconds,
+        let (&class, streak) = self
+            .streaks
+            .iter()
+            .filter(|(_, streak)| streak.is_long() && (streak.has_grown() || streak.was_reliable))
+            .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
+        Some(Evidence {
+            class,
+            usual: streak.usual,
+            delay: streak.delay,
+            patience: self.lost.iter().map(|lost| lost.waited).min()?,
+            has_grown: streak.has_grown(),
         })
     }
-}
 
-impl ClassTally {
-    /// One lost request is enough, or two late responses, or eight that were cancelled. Each prompt
-    /// response outweighs twice as much. But a few cache hits do not hide that nearly all give up.
-    fn is_late(&self) -> bool {
-        8 * (self.lost.requests + self.unanswered) + 4 * self.late + self.cancelled
-            >= 8 + 16 * self.prompt
-            || self.given_up >= REQUESTS_ENOUGH + 8 * self.prompt
+    /// Adds a request to the streak of its class, and returns its delay. Returns `None` if it was
+    /// not late.
+    fn extend_streak(&mut self, sample: &ResponseWait, now: Duration) -> Option<Duration> {
+        let usual = self.usual_time(sample.class).or(sample.usual)?;
+        if sample.took <= late_after(usual) {
+            return None;
+        }
+        let delay = sample.took - usual;
+        let streak = self.streaks.entry(sample.class).or_insert(Streak {
+            usual,
+            was_reliable: sample.is_reliable,
+            length: 0,
+            began: now,
+            updated: now,
+            sent: Duration::ZERO,
+            delay,
+            rises: 0,
+            has_responses: false,
+        });
+        streak.length += 1;
+        streak.updated = now;
+        streak.sent = streak.sent.max(now.saturating_sub(sample.took));
+        streak.has_responses |= sample.has_response;
+        if streak.rises == 0 {
+            streak.delay = streak.delay.min(delay);
+        }
+        Some(delay)
+    }
+
+    fn add_response(&mut self, delay: Duration, now: Duration) {
+        if self.block.is_empty() {
+            self.block_began = now;
+        }
+        // This bounds the memory. If delays rise, the first ones of a block are its least.
+        if self.block.len() < 8 * BLOCK_LENGTH {
+            self.block.push(delay);
+        }
+        if self.block.len() < BLOCK_LENGTH || now < self.block_began + BLOCK_TIME {
+            return;
+        }
+        self.block.sort_unstable();
+        let least = self.block[0];
+        let median = self.block[self.block.len() / 2];
+        let has_risen = least > self.level * 5 / 4;
+        for streak in self.streaks.values_mut() {
+            streak.delay = least;
+            streak.rises = streak.rises.saturating_add(has_risen.into());
+        }
+        if has_risen || now >= self.level_end {
+            // After a step, the quickest responses come first, so the first block is too low.
+            self.level_end = if self.level.is_zero() {
+                now
+            } else {
+                now + LEVEL_TIME
+            };
+            self.level = median;
+        }
+        self.block.clear();
+    }
+
+    fn add_lost(&mut self, sample: &ResponseWait, now: Duration) {
+        self.lost.retain(|lost| lost.client != sample.client);
+        if self.lost.len() == CLIENTS_MIN {
+            self.lost.remove(0);
+        }
+        self.lost.push(LostClient {
+            client: sample.client,
+            waited: sample.took,
+            left: now,
+        });
     }
 }
 
-impl RequestTally {
-    fn add(&mut self, client: ClientMark) {
-        self.requests += 1;
-        self.clients |= 1 << client.bucket(u128::BITS as usize);
+impl Streak {
+    fn is_long(&self) -> bool {
+        self.length >= BLOCK_LENGTH && self.updated >= self.began + BLOCK_TIME
     }
 
-    fn merge(&mut self, other: RequestTally) {
-        self.requests += other.requests;
-        self.clients |= other.clients;
-    }
-
-    /// Estimates the number of clients by linear counting (Whang et al., 1990). Once all bits are
-    /// set, each request counts as a client.
-    fn client_count(self) -> u32 {
-        let bits = u128::BITS as f32;
-        let estimate = bits * (bits / self.clients.count_zeros() as f32).ln();
-        (estimate.round() as u32).min(self.requests)
+    fn has_grown(&self) -> bool {
+        self.rises >= RISES_MIN
     }
 }

@@ -1,95 +1,121 @@
-//! The adaptive limit on the requests in flight of a group with `requests_max = "auto"`.
+//! The adaptive concurrency limit of a group with `requests_max = "auto"`.
 //!
-//! It starts when clients give up on late responses ([`detector`]), and applies only to the URL
-//! classes that are late. Their requests then wait in the fair queue instead of in the backends,
-//! and the [`controller`] finds how many to let through. README.md has the decisions.
+//! A limit helps only if requests wait inside a backend. So the [`detector`] looks for that queue,
+//! an [`episode`] keeps testing that it exists, and a [`window`] for each backend bounds it. Other
+//! groups have only the detector, for their status. README.md has the decisions.
 //!
-//! At rest, a request only reads two words. All else is behind one lock, which the workers of a
-//! node share. Workers that start a request at the same instant may exceed the limit by one each.
+//! At rest, a response only reads a word and the usual time of its class. All else is behind one
+//! lock, which the workers of a node share. Workers that start a request at the same instant may
+//! exceed a window by one each.
 
-mod backend_limits;
-mod classes;
-mod controller;
 mod detector;
-mod proof;
-mod slowdown;
+mod episode;
+mod state;
+#[cfg(test)]
+mod tests;
+mod window;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use weir_base::cold::unlikely;
-use weir_base::id::BackendSlot;
+use weir_base::id::{BackendIndex, BackendSlot};
+use weir_config::RequestsMax;
+use weir_state::LimitPhase;
 
-pub(crate) use self::classes::ClassVerdicts;
-use self::controller::{LimitController, PlaceId};
-use self::detector::{LATE_MIN, ResponseWait, Survey, WaitResult};
+use self::detector::Evidence;
+use self::episode::{DRAIN_MAX, Episode, SentRequest};
+use self::state::LimitState;
+use super::availability::ClientMark;
 use super::judgement::{ClassSet, RequestProfile, UrlClass};
+use super::policy::NoPick;
 use super::queue::{FreedCapacity, WaitQueue};
-use crate::table::{Backend, Group};
+use crate::table::Group;
 
-/// A client that has waited this long, and longer than usual, has given up. Before that it may just
-/// have cancelled, as type-ahead does.
-const PATIENCE_MIN: Duration = Duration::from_millis(500);
+/// A response that takes no longer than this is never late.
+const LATE_MIN: Duration = Duration::from_millis(100);
 
-/// A shorter time without a response may be chance, however soon clients give up.
-const SILENCE_MICROS_MIN: u64 = 2_000_000;
+/// After a prompt response, late ones are ignored for this long, so that the slow tail of a busy
+/// group takes the lock only a few times a second.
+const CALM_MICROS: u64 = 100_000;
 
-/// How long after their last slow response backends still count as slow but not full.
-const SLOW_MEMORY: Duration = Duration::from_secs(60);
+/// The most abandoned requests whose responses are awaited only to measure them.
+const MEASURED_MAX: u32 = 128;
 
 /// The adaptive limit of one group; outlives every table.
 pub struct AutoLimit {
     queue: WaitQueue,
-    /// Copies of what `state` implies: the classes that need a place, those that a survey counts,
-    /// and whether all places are taken.
+    /// Copies of what `state` implies: the classes that wait for the limit, and those whose prompt
+    /// responses are evidence.
     limited: AtomicU64,
     watched: AtomicU64,
-    is_full: AtomicBool,
-    /// `None` at rest.
-    state: Mutex<Option<Box<LimitState>>>,
+    /// The abandoned requests that count against [`MEASURED_MAX`].
+    measured: AtomicU32,
+    /// When prompt responses last ended all evidence.
+    calm_micros: AtomicU64,
+    state: Mutex<LimitState>,
 }
 
-#[derive(Default)]
-struct LimitState {
-    /// The time of the latest event.
-    now: Duration,
-    survey: Option<Survey>,
-    controller: Option<LimitController>,
-    limited: ClassSet,
-    slowness: Option<Slowness>,
-    /// The name of the group, once the limit has been logged.
-    logged_as: Option<Arc<str>>,
-}
-
-/// The finding that the backends are slow even without a queue.
-#[derive(Clone, Copy)]
-struct Slowness {
-    /// A response that takes no longer is not late.
-    time_max: Duration,
-    found_at: Duration,
-    /// When a response last took about that long.
-    seen_at: Duration,
-}
-
-/// A limit that is in force.
+/// The state of a group whose backends do not keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ActiveLimit {
+pub struct LimitStatus {
+    pub phase: LimitPhase,
+    /// The sum of the windows of the backends; 0 without a limit.
     pub size: u32,
-    /// The typical response time of backends that have no queue.
-    pub base: Duration,
-    /// How long the requests that started it had waited.
-    pub patience: Option<Duration>,
-    /// A bit for each URL class that it applies to.
+    /// The usual response time of the URL class that has shown the queue.
+    pub usual: Duration,
+    /// How much longer its responses took; zero if a previous process has found the limit.
+    pub delay: Duration,
+    /// How long the clients waited before they gave up.
+    pub patience: Duration,
+    /// A bit for each URL class that the limit applies to.
     pub classes: u64,
 }
 
-/// The place of one request within the limit; returned on drop.
-pub(super) struct LimitPlace {
+/// The URL classes that may get a cap in the queue under the limit.
+#[derive(Clone, Copy)]
+pub(super) struct SuspectClasses {
+    pub(super) late: ClassSet,
+    /// Those that usually take far longer than a late one.
+    pub(super) costly: ClassSet,
+}
+
+/// A wait for the head of a response that has ended.
+#[derive(Clone, Copy, Debug)]
+struct ResponseWait {
+    backend: BackendSlot,
+    /// True if sessions or keys choose the backend, so that one can fall behind alone.
+    has_affinity: bool,
+    class: UrlClass,
+    client: ClientMark,
+    took: Duration,
+    /// False if the client or a timeout has ended it.
+    has_response: bool,
+    usual: Option<Duration>,
+    /// True if working backends respond promptly to nearly all requests of its class.
+    is_reliable: bool,
+}
+
+/// The slot of one request in the window of its backend; returned on drop.
+pub(super) struct LimitSlot {
     limit: Arc<AutoLimit>,
-    id: PlaceId,
+    /// `None` once it was returned.
+    request: Option<SentRequest>,
+    is_behind_backlog: bool,
+}
+
+/// An abandoned request whose response will show how long the queue of its backend is.
+pub(super) struct AbandonedWait {
+    limit: Arc<AutoLimit>,
+    sample: ResponseWait,
+}
+
+/// Returns the time after which a response is late.
+fn late_after(usual: Duration) -> Duration {
+    2 * usual + LATE_MIN
 }
 
 impl AutoLimit {
@@ -100,90 +126,88 @@ impl AutoLimit {
             queue: queue.clone(),
             limited: AtomicU64::new(0),
             watched: AtomicU64::new(0),
-            is_full: AtomicBool::new(false),
-            state: Mutex::new(None),
+            measured: AtomicU32::new(0),
+            calm_micros: AtomicU64::new(0),
+            state: Mutex::default(),
         }
     }
 
-    /// Returns the limit, if it is in force. One that only holds back suspect classes has no size.
+    /// Returns the state of `group` at this time; `None` while its backends keep up.
     #[must_use]
-    pub fn active(&self) -> Option<ActiveLimit> {
-        let state = self.state.lock();
-        let controller = state.as_ref()?.controller.as_ref()?;
-        (!controller.is_open()).then(|| ActiveLimit {
-            size: controller.size(),
-            base: controller.base(),
-            patience: controller.patience(),
-            classes: self.limited_classes().to_bits(),
+    pub fn status(&self, group: &Group, now_micros: u64) -> Option<LimitStatus> {
+        self.change(now_micros, |state| {
+            // After the key is removed, an episode has no effect until its deadline ends it.
+            let episode = if has_auto_limit(group) {
+                state.episode()
+            } else {
+                None
+            };
+            let evidence = episode
+                .map(Episode::evidence)
+                .or_else(|| state.growing_queue())?;
+            Some(LimitStatus {
+                phase: episode.map_or(LimitPhase::Behind, Episode::phase),
+                size: episode.map_or(0, Episode::size) as u32,
+                usual: evidence.usual,
+                delay: evidence.delay,
+                patience: evidence.patience,
+                classes: episode.map(Episode::classes).unwrap_or_default().to_bits(),
+            })
         })
     }
 
-    /// Continues the limit of a previous process. Most URLs get the same classes again, and the
-    /// others join when they are late.
-    pub fn resume(&self, size: u32, base: Duration, classes: u64, now_micros: u64) {
-        self.change(|state| {
-            state.advance(now_micros);
-            state.limited = ClassSet::from_bits(classes);
-            state.controller = Some(LimitController::resume(size, base, state.now));
-        });
-    }
-
-    /// Lets time pass: places expire, and a limit that is rarely reached ends.
-    pub fn advance(&self, now_micros: u64) {
-        if self
-            .state
-            .lock()
-            .as_ref()
-            .is_none_or(|state| state.controller.is_none())
-        {
+    /// Continues the limit of a previous process, which had this `size` for all backends.
+    /// Most URLs get the same classes again, and the others join when they are late.
+    pub fn resume(&self, group: &Group, size: u32, usual: Duration, classes: u64, now_micros: u64) {
+        if !has_auto_limit(group) {
             return;
         }
-        let limits_backends = self.change(|state| {
-            state.advance(now_micros);
-            state.controller.as_mut().is_some_and(|controller| {
-                controller.sample_demand(self.queue.has_caps(), !self.queue.is_empty(), state.now);
-                controller.limits_backends()
-            })
+        // With this patience, requests may wait inside a backend for about their usual time.
+        let evidence = Evidence {
+            class: UrlClass::from(0),
+            usual,
+            delay: Duration::ZERO,
+            patience: 8 * usual,
+            has_grown: true,
+        };
+        let size = size as f32 / group.backends().len().max(1) as f32;
+        self.change(now_micros, |state| {
+            let episode =
+                Episode::resume(evidence, ClassSet::from_bits(classes), size, state.now());
+            state.set_episode(episode);
         });
-        if limits_backends {
-            // A backend can gain room while the group gains none.
-            self.queue.release(FreedCapacity::GroupRequest);
-        }
     }
 
-    /// Logs the limit once, when the queue shows who waits for it.
-    pub(super) fn log_start(&self, name: &Arc<str>, now_micros: u64) {
-        let mut state = self.state.lock();
-        if let Some(state) = state.as_mut()
-            && state.logged_as.is_none()
-            && let Some(controller) = &state.controller
-            && let Some(congestion) = self.queue.congestion(now_micros)
-        {
-            let cause = match controller.patience() {
-                Some(waited) => format!("requests had to wait for {} ms", waited.as_millis()),
-                None => "it was before the upgrade".to_owned(),
-            };
-            tracing::warn!(
-                url = congestion.url.shown(),
-                client = congestion.longest.shown_key(),
-                "group {name} is overloaded ({cause}): requests for late URLs now wait in weir; \
-                 to turn this off, remove requests_max = \"auto\""
-            );
-            state.logged_as = Some(Arc::clone(name));
+    /// Lets time pass while requests wait: probes become due, and deadlines pass. If a proved
+    /// limit is in force, returns the classes that may get a cap.
+    pub(super) fn run_timers(&self, now_micros: u64) -> Option<SuspectClasses> {
+        if self.limited_classes().is_empty() {
+            return None;
         }
+        let is_awaited = self
+            .queue
+            .has_any_subqueue(|subqueue| subqueue.is_throttled);
+        self.change(now_micros, |state| {
+            let now = state.now();
+            let episode = state.episode_mut()?;
+            if is_awaited {
+                episode.note_waiting(now);
+                if let room @ 1.. = episode.total_room(now) {
+                    self.queue.release_many(FreedCapacity::Request, room as u32);
+                }
+            }
+            episode.suspects()
+        })
     }
 
-    pub(super) fn verdicts(&self, avoids_backlogs: bool) -> Option<ClassVerdicts> {
+    /// Reports whether a backend may be silent only because it has yet to work off its backlog.
+    pub(super) fn has_backlog(&self, backend: BackendSlot) -> bool {
+        if self.limited_classes().is_empty() {
+            return false;
+        }
         let state = self.state.lock();
-        let state = state.as_ref()?;
-        let controller = state.controller.as_ref()?;
-        let mut verdicts = controller.verdicts(state.now);
-        // One request that is tied to a hung backend would block its class at all the others. But
-        // an open limit has no other means to hold a class back.
-        if !avoids_backlogs && !controller.is_open() {
-            verdicts.unproven = ClassSet::default();
-        }
-        Some(verdicts)
+        let episode = state.episode();
+        episode.is_some_and(|episode| episode.has_backlog(backend, state.now()))
     }
 
     #[inline]
@@ -191,67 +215,48 @@ impl AutoLimit {
         ClassSet::from_bits(self.limited.load(Relaxed))
     }
 
-    #[inline]
-    fn watches(&self, class: UrlClass) -> bool {
-        ClassSet::from_bits(self.watched.load(Relaxed)).contains(class)
-    }
-
-    /// Reports whether a request of this class has to wait for a place.
-    #[inline]
-    pub(super) fn is_reached(&self, class: UrlClass) -> bool {
-        unlikely(self.limited_classes().contains(class)) && self.is_full.load(SeqCst)
-    }
-
-    pub(super) fn is_backlogged(&self, backend: BackendSlot) -> bool {
-        self.state.lock().as_ref().is_some_and(|state| {
-            state
-                .controller
-                .as_ref()
-                .is_some_and(|controller| controller.is_backlogged(backend, state.now))
-        })
-    }
-
-    /// Reports whether a request that a session or a key ties to a backend has to wait for it.
-    pub(super) fn holds_back_at(&self, backend: BackendSlot, has_waited: bool) -> bool {
-        self.state.lock().as_mut().is_some_and(|state| {
-            let controller = state.controller.as_mut();
-            controller
-                .is_some_and(|controller| controller.holds_back_at(backend, has_waited, state.now))
-        })
-    }
-
-    /// Takes a place for a request that is being sent, if its class needs one.
-    pub(super) fn take_place(
-        self: &Arc<Self>,
+    /// Calls `choose` with a function that reports whether a backend has room for a request. No
+    /// request waits for a test, which ends instead.
+    pub(super) fn with_windows<R>(
+        &self,
         class: UrlClass,
-        group: &Group,
-        backend: &Backend,
-    ) -> Option<LimitPlace> {
+        now_micros: u64,
+        mut choose: impl FnMut(&dyn Fn(BackendSlot) -> bool) -> Result<R, NoPick>,
+    ) -> Result<R, NoPick> {
+        self.change(now_micros, |state| {
+            let now = state.now();
+            let Some(episode) = state.episode_mut() else {
+                return choose(&|_| true);
+            };
+            let chosen = choose(&|backend| episode.has_room(backend, class, now));
+            if chosen.is_err() && episode.phase() == LimitPhase::Testing {
+                episode.cancel();
+                return choose(&|_| true);
+            }
+            if chosen.is_err() {
+                episode.note_waiting(now);
+            }
+            chosen
+        })
+    }
+
+    /// Takes a slot for a request that is being sent, if it needs one.
+    pub(super) fn take_slot(
+        self: &Arc<Self>,
+        backend: BackendSlot,
+        class: UrlClass,
+    ) -> Option<LimitSlot> {
         if !self.limited_classes().contains(class) {
             return None;
         }
-        let usual = group.history.usual_time(class);
-        let weight = backend.weight.into();
-        let id = self.change(|state| {
-            let controller = state.controller.as_mut()?;
-            Some(controller.take_place(class, usual, backend.slot, weight, state.now))
-        })?;
-        Some(LimitPlace {
+        let mut state = self.state.lock();
+        let now = state.now();
+        let episode = state.episode_mut()?;
+        Some(LimitSlot {
+            request: Some(episode.send(backend, class, now)?),
+            is_behind_backlog: episode.is_draining(backend),
             limit: Arc::clone(self),
-            id,
         })
-    }
-
-    #[inline]
-    pub(super) fn record_sent(&self, profile: RequestProfile, now_micros: u64) {
-        if unlikely(self.watches(profile.class)) {
-            self.change(|state| {
-                state.advance(now_micros);
-                if let Some(survey) = &mut state.survey {
-                    survey.count_sent(profile);
-                }
-            });
-        }
     }
 
     /// Records the head of a response that took `micros`.
@@ -259,280 +264,226 @@ impl AutoLimit {
     pub(super) fn record_response(
         &self,
         group: &Group,
+        backend: BackendIndex,
         profile: RequestProfile,
         is_served: bool,
         micros: u64,
         now_micros: u64,
     ) {
-        if !unlikely(self.watches(profile.class)) {
+        let is_watched = ClassSet::from_bits(self.watched.load(Relaxed)).contains(profile.class);
+        if !unlikely(is_watched || micros > LATE_MIN.as_micros() as u64) {
             return;
         }
-        let took = Duration::from_micros(micros);
-        let usual = group.history.usual_time(profile.class);
-        let exceeds =
-            |factor: u32| took > usual.map_or(PATIENCE_MIN, |usual| LATE_MIN.max(usual * factor));
-        let result = if exceeds(4) {
-            WaitResult::Late
-        } else if exceeds(2) {
-            WaitResult::Slow
-        } else if group.history.is_cache_hit(profile.class, micros) {
-            WaitResult::CacheHit
-        } else if is_served {
-            WaitResult::Prompt
+        let sample = ResponseWait::new(group, backend, profile, micros);
+        let counts = if is_watched {
+            needed_worker(group, profile.class, is_served, micros)
         } else {
-            // Even an overloaded backend can fail a request at once.
-            return;
+            sample.is_late() && self.calm_micros.load(Relaxed).abs_diff(now_micros) >= CALM_MICROS
         };
-        let mut wait = ResponseWait {
-            profile,
-            took,
-            usual,
-            result,
-        };
-        self.change(|state| {
-            state.advance(now_micros);
-            state.excuse_slowness(&mut wait);
-            state.count(&wait);
-        });
+        if counts {
+            self.record(&sample, group, now_micros);
+        }
     }
 
     /// Records that the client or a timeout has ended the wait for a response after `micros`.
     pub(super) fn record_departure(
         &self,
         group: &Group,
+        backend: BackendIndex,
         profile: RequestProfile,
         micros: u64,
         now_micros: u64,
     ) {
-        let took = Duration::from_micros(micros);
-        let usual = group.history.usual_time(profile.class);
-        let given_up_after = usual.map_or(PATIENCE_MIN, |usual| {
-            (4 * usual).clamp(LATE_MIN, PATIENCE_MIN).max(usual)
-        });
-        // Type-ahead looks like short deadlines, except that other requests get responses.
-        let may_be_typing =
-            took < PATIENCE_MIN && !group.history.is_silent_for(SILENCE_MICROS_MIN, now_micros);
-        // A client may leave before even free backends could have served a later request.
-        let late_micros = usual.map_or(0, |usual| 4 * usual.as_micros() as u64);
-        let period = micros.max(late_micros).max(SILENCE_MICROS_MIN);
-        let result = if took < given_up_after || may_be_typing {
-            WaitResult::Cancelled
-        } else if group
-            .history
-            .was_overtaken(profile.class, period, now_micros)
-        {
-            WaitResult::Overtaken
-        } else if took >= PATIENCE_MIN && group.history.is_prompt(profile.class) {
-            WaitResult::Lost
-        } else {
-            WaitResult::Unanswered
+        let sample = ResponseWait {
+            has_response: false,
+            ..ResponseWait::new(group, backend, profile, micros)
         };
-        let wait = ResponseWait {
-            profile,
-            took,
-            usual,
-            result,
-        };
-        if wait.is_loss() || self.watches(profile.class) {
-            self.change(|state| {
-                state.advance(now_micros);
-                state.count(&wait);
-            });
+        if sample.is_late() {
+            self.record(&sample, group, now_micros);
         }
     }
 
-    /// Changes the state, publishes the result, and offers new places to the queue.
-    #[cold]
-    fn change<R>(&self, change: impl FnOnce(&mut LimitState) -> R) -> R {
-        let mut guard = self.state.lock();
-        let state = guard.get_or_insert_default();
-        let free_before = state.free_places();
-        let result = change(state);
-        state.settle();
-        let free = state.free_places();
-        let watched = state
-            .survey
-            .as_ref()
-            .map(Survey::watched)
-            .unwrap_or_default();
-        self.watched
-            .store(watched.union(state.limited).to_bits(), Relaxed);
-        self.limited.store(state.limited.to_bits(), Relaxed);
-        self.is_full.store(free == Some(0), SeqCst);
-        if state.survey.is_none() && state.slowness.is_none() {
-            *guard = None;
-        }
-        drop(guard);
-        match (free_before, free) {
-            (Some(_), None) => self.queue.open(),
-            (Some(before), Some(free)) if free > before => {
-                self.queue
-                    .release_many(FreedCapacity::GroupRequest, free - before);
+    fn record(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
+        self.change(now_micros, |state| {
+            if !state.record(sample) {
+                self.calm_micros.store(now_micros, Relaxed);
             }
-            _ => {}
+            if has_auto_limit(group) {
+                state.act(sample, group);
+            }
+        });
+    }
+
+    /// Returns a measurement for a request that was abandoned after `micros`, if one is needed.
+    /// Otherwise no response would be seen once the delay exceeds the patience of the clients.
+    pub(super) fn measure(
+        self: &Arc<Self>,
+        group: &Group,
+        backend: BackendIndex,
+        profile: RequestProfile,
+        micros: u64,
+    ) -> Option<AbandonedWait> {
+        if !ClassSet::from_bits(self.watched.load(Relaxed)).contains(profile.class) {
+            return None;
+        }
+        let sample = ResponseWait::new(group, backend, profile, micros);
+        let state = self.state.lock();
+        if self.measured.load(Relaxed) >= MEASURED_MAX || !state.awaits_response(&sample) {
+            return None;
+        }
+        self.measured.fetch_add(1, Relaxed);
+        Some(AbandonedWait {
+            limit: Arc::clone(self),
+            sample,
+        })
+    }
+
+    /// Lets time pass, changes the state, and publishes the result.
+    #[cold]
+    fn change<R>(&self, now_micros: u64, change: impl FnOnce(&mut LimitState) -> R) -> R {
+        let mut state = self.state.lock();
+        let has_ended = state.advance(Duration::from_micros(now_micros));
+        let result = change(&mut state);
+        let limited = state.episode().map(Episode::classes).unwrap_or_default();
+        for (copy, classes) in [(&self.limited, limited), (&self.watched, state.watched())] {
+            // Reading first keeps the cache line with the workers while nothing changes.
+            if copy.load(Relaxed) != classes.to_bits() {
+                copy.store(classes.to_bits(), Relaxed);
+            }
+        }
+        if has_ended {
+            self.queue.open();
         }
         result
     }
 }
 
-impl LimitState {
-    fn free_places(&self) -> Option<u32> {
-        self.controller.as_ref().map(LimitController::free_places)
+impl LimitStatus {
+    #[must_use]
+    pub fn applies_to(self, class: UrlClass) -> bool {
+        ClassSet::from_bits(self.classes).contains(class)
     }
 
-    fn advance(&mut self, now_micros: u64) {
-        let now = Duration::from_micros(now_micros);
-        // The clocks of workers differ a little. A larger step means that the time was set back.
-        if now + Duration::from_secs(2) < self.now {
-            *self = LimitState::default();
-        }
-        self.now = self.now.max(now);
-        self.survey.take_if(|survey| survey.is_over(self.now));
-        self.slowness
-            .take_if(|slowness| self.now >= slowness.seen_at + SLOW_MEMORY);
-        if let Some(controller) = &mut self.controller {
-            controller.expire_places(self.now);
-        }
-    }
-
-    /// Counts a late response as prompt if a limit has shown that the backends can do no better.
-    fn excuse_slowness(&mut self, wait: &mut ResponseWait) {
-        if let Some(slowness) = &mut self.slowness
-            && !matches!(wait.result, WaitResult::CacheHit | WaitResult::Prompt)
-            && wait.took <= slowness.time_max
-        {
-            wait.result = WaitResult::Prompt;
-            if 6 * wait.took >= slowness.time_max {
-                slowness.seen_at = self.now;
-            }
-        }
-    }
-
-    fn count(&mut self, wait: &ResponseWait) {
-        if wait.is_loss() && self.survey.is_none() {
-            self.survey = Some(Survey::new(self.now));
-        }
-        let Some(survey) = &mut self.survey else {
-            return;
-        };
-        survey.count(wait);
-        if self.controller.is_some() {
-            let class = wait.profile.class;
-            if survey.is_late(class, self.now) || survey.is_deserted(class, self.now) {
-                self.limited = self.limited.with(class);
-            }
-        }
-        if self
-            .controller
-            .as_ref()
-            .is_none_or(LimitController::is_open)
-            && wait.is_loss()
-            && self
-                .slowness
-                .is_none_or(|slowness| slowness.is_refuted(survey, self.now))
-            && survey.is_late(wait.profile.class, self.now)
-            && let Some(mut evidence) = survey.find_overload(self.now)
-        {
-            if let Some(open) = &self.controller {
-                // By now, the times of the overload may have become the usual ones.
-                evidence.usual = evidence.usual.min(open.base());
-            }
-            self.limited = self.limited.union(survey.late_classes(self.now));
-            let is_repeated = self.slowness.take().is_some();
-            self.controller = Some(LimitController::new(evidence, is_repeated, self.now));
-        }
-    }
-
-    /// Ends a limit that is not needed or does not help. One that goes on always has a survey.
-    fn settle(&mut self) {
-        let Some(controller) = &self.controller else {
-            return;
-        };
-        match (controller.slow_time(), self.slowness) {
-            (Some(time), None) => {
-                self.slowness = Some(Slowness {
-                    time_max: 4 * time,
-                    found_at: self.now,
-                    seen_at: self.now,
-                });
-                self.survey = Some(Survey::new(self.now));
-            }
-            (Some(_), Some(_)) => {}
-            (None, _) => self.slowness = None,
-        }
-        let reason = if controller.is_open() && controller.suspects(self.now).is_empty() {
-            "is slow even with few requests"
-        } else if controller.is_idle(self.now) {
-            self.survey = None;
-            "keeps up again"
-        } else {
-            self.survey.get_or_insert_with(|| Survey::new(self.now));
-            return;
-        };
-        if let Some(name) = self.logged_as.take() {
-            tracing::info!("group {name} {reason}: the adaptive limit has ended");
-        }
-        self.controller = None;
-        self.limited = ClassSet::default();
+    /// Returns the size of the limit, if requests may have to wait for it.
+    #[must_use]
+    pub fn enforced_size(self) -> Option<u32> {
+        matches!(self.phase, LimitPhase::Draining | LimitPhase::Limiting).then_some(self.size)
     }
 }
 
-impl Slowness {
-    /// Reports whether the responses that slow backends would give have stopped. Full backends that
-    /// share their CPU still give a few.
-    fn is_refuted(self, survey: &Survey, now: Duration) -> bool {
-        let since = if survey.has_few_responses() {
-            self.found_at
-        } else {
-            self.seen_at
-        };
-        now > since + self.time_max / 2
+impl ResponseWait {
+    fn new(
+        group: &Group,
+        backend: BackendIndex,
+        profile: RequestProfile,
+        micros: u64,
+    ) -> ResponseWait {
+        ResponseWait {
+            backend: group.backends()[backend.index()].slot,
+            has_affinity: has_affinity(group),
+            class: profile.class,
+            client: profile.client,
+            took: Duration::from_micros(micros),
+            has_response: true,
+            is_reliable: group.history().is_prompt(profile.class),
+            usual: group.history().usual_time(profile.class),
+        }
+    }
+
+    fn is_late(&self) -> bool {
+        self.usual
+            .is_some_and(|usual| self.took > late_after(usual))
+    }
+
+    /// Returns the backend whose evidence it is, or `None` for the whole group.
+    fn scope(&self) -> Option<BackendSlot> {
+        self.has_affinity.then_some(self.backend)
     }
 }
 
-impl LimitPlace {
-    /// Records the head of a response, and returns the place. Unless the request `is_served`, a
-    /// quick response shows nothing, because the backend may not have worked on it.
-    pub(super) fn responded(self, is_served: bool, micros: u64, now_micros: u64) {
-        let took = Duration::from_micros(micros);
-        self.limit.change(|state| {
-            state.advance(now_micros);
-            if let Some(controller) = &mut state.controller
-                && (is_served || controller.is_late(took))
-            {
-                controller.record_response(self.id, took, state.now);
-            }
+impl LimitSlot {
+    /// Returns how long the response is worth waiting for after the client has left.
+    pub(super) fn wait_max(&self) -> Option<Duration> {
+        self.is_behind_backlog.then_some(DRAIN_MAX)
+    }
+
+    pub(super) fn is_at(&self, backend: BackendSlot) -> bool {
+        self.request
+            .is_some_and(|request| request.backend == backend)
+    }
+
+    /// Records the head of a response that has needed a worker, and returns the slot.
+    pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
+        self.end(now_micros, |episode, request, now| {
+            episode.record_response(request, Duration::from_micros(micros), now);
         });
     }
+
+    fn end(&mut self, now_micros: u64, end: impl FnOnce(&mut Episode, SentRequest, Duration)) {
+        let Some(request) = self.request.take() else {
+            return;
+        };
+        let room = self.limit.change(now_micros, |state| {
+            let now = state.now();
+            let episode = state.episode_mut()?;
+            end(episode, request, now);
+            Some(episode.room(request.backend, now))
+        });
+        if let Some(room @ 1..) = room {
+            self.limit
+                .queue
+                .release_many_at(FreedCapacity::Request, room as u32, request.backend);
+        }
+    }
 }
 
-impl Drop for LimitPlace {
+impl Drop for LimitSlot {
     fn drop(&mut self) {
-        self.limit.change(|state| {
-            if let Some(controller) = &mut state.controller {
-                controller.return_place(self.id);
-            }
-        });
+        // The time of the latest event will do.
+        let now = self.limit.state.lock().now();
+        self.end(now.as_micros() as u64, Episode::withdraw);
     }
+}
+
+impl AbandonedWait {
+    pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
+        self.sample.took = Duration::from_micros(micros);
+        self.limit
+            .change(now_micros, |state| state.record(&self.sample));
+    }
+}
+
+impl Drop for AbandonedWait {
+    fn drop(&mut self) {
+        self.limit.measured.fetch_sub(1, Relaxed);
+    }
+}
+
+/// Reports whether a response has passed through the queue of its backend. Even one that is
+/// overloaded can serve a cache hit or fail a request at once.
+pub(super) fn needed_worker(group: &Group, class: UrlClass, is_served: bool, micros: u64) -> bool {
+    (is_served || micros > LATE_MIN.as_micros() as u64)
+        && !group.history().is_cache_hit(class, micros)
+}
+
+fn has_affinity(group: &Group) -> bool {
+    group.sessions().are_kept() || group.needs_key() || group.is_failover()
+}
+
+fn has_auto_limit(group: &Group) -> bool {
+    group.config().requests_max == Some(RequestsMax::Auto)
 }
 
 impl Group {
-    /// Reports whether requests may pass over a backend with a long queue, because no session, key
-    /// or order of preference ties them to it.
-    pub(super) fn avoids_backlogs(&self) -> bool {
-        self.sticky.is_none()
-            && !self.needs_key()
-            && !self.is_failover()
-            && !self.policy.has_backups()
-    }
-
     /// Returns the classes to which the adaptive limit applies now.
     #[inline]
-    pub(super) fn throttled_classes(&self) -> ClassSet {
-        self.auto_limit
-            .as_deref()
-            .map(AutoLimit::limited_classes)
-            .unwrap_or_default()
+    pub(crate) fn throttled_classes(&self) -> ClassSet {
+        let classes = self.auto_limit().limited_classes();
+        if unlikely(!classes.is_empty()) && has_auto_limit(self) {
+            classes
+        } else {
+            ClassSet::default()
+        }
     }
 
     /// Reports whether the adaptive limit applies to a request. A relayed connection has no
@@ -548,7 +499,7 @@ impl Group {
     #[must_use]
     pub fn waits_patiently(&self, profile: Option<RequestProfile>) -> bool {
         self.throttles(profile)
-            && !self.queue.fairness.is_limited()
-            && self.queue.limits.has_default_bounds()
+            && !self.queue().fairness.is_limited()
+            && self.queue().limits.has_default_bounds()
     }
 }

@@ -10,11 +10,9 @@ use weir_base::cold::unlikely;
 
 use super::clients::{ClientMark, FailingClients};
 use super::group::SharedResults;
-use super::{ConsecutiveLimits, EjectionCause, ExchangeResult, GroupStanding, Results};
+use super::{ConsecutiveLimits, ExchangeResult, GroupStanding, Results};
 use crate::backends::attempt::Substitute;
-
-/// Number of failures after which the clients of the latest failures are forgotten.
-const LATEST_MAX: u32 = 32;
+use crate::backends::judgement::EjectionCause;
 
 /// A run of consecutive failures that has reached its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,12 +37,8 @@ pub(super) struct Account {
     /// The clients of the current runs: of requests that failed, and of responses that broke off.
     failed_for: FailingClients,
     broken_for: FailingClients,
-    /// The clients of the latest failures, consecutive or not.
-    latest: FailingClients,
     /// The results of the group when the current run began.
     group_at_start: SharedResults,
-    /// Half-open permits: exchanges that may go to the backend although it is ejected.
-    pub(super) half_open_permits: AtomicU32,
     /// When the backend began to refuse connections, in microseconds since 1970; 0 if it does not.
     pub(super) refusing_since: AtomicU64,
     /// When it last closed a new connection before any request, in the same unit; 0 if it has
@@ -103,22 +97,6 @@ impl Account {
         })
     }
 
-    /// Adds a failure to the latest ones. Returns how many more of these do not count in
-    /// percentages, because a `few` clients saw more than any other. That can be less than 0. A
-    /// failure whose client is unknown never counts.
-    pub(super) fn discount(&self, client: ClientMark, few: usize) -> i32 {
-        if client.is_unknown() {
-            return 1;
-        }
-        let before = self.latest.excess(few);
-        let is_known = self.latest.add(client);
-        let more = self.latest.excess(few).wrapping_sub(before);
-        if !is_known || self.latest.without(0) >= LATEST_MAX {
-            self.latest.clear();
-        }
-        more.cast_signed()
-    }
-
     /// Returns the number of consecutive failures of requests that count.
     pub(super) fn failed_weight(&self, few: usize) -> u32 {
         self.server.load(Relaxed).min(self.failed_for.without(few))
@@ -128,11 +106,6 @@ impl Account {
     pub(super) fn no_response_weight(&self, few: usize) -> u32 {
         let length = self.no_response.load(Relaxed);
         length.min(self.failed_for.without(few))
-    }
-
-    pub(super) fn forget(&self) {
-        self.forget_rows();
-        self.half_open_permits.store(0, Relaxed);
     }
 
     pub(super) fn forget_rows(&self) {

@@ -41,7 +41,7 @@ impl ClientMark {
         self.0
     }
 
-    pub(super) fn is_unknown(self) -> bool {
+    fn is_unknown(self) -> bool {
         self.0 == 0
     }
 }
@@ -62,12 +62,11 @@ pub(super) struct FailingClients {
 }
 
 impl FailingClients {
-    /// Counts a failure; returns false if the client cannot be counted separately. An unknown
-    /// client does not count: the kernel forgets the address of one that has left, which must not
-    /// make it another client.
-    pub(super) fn add(&self, client: ClientMark) -> bool {
+    /// Counts a failure. An unknown client does not count: the kernel forgets the address of one
+    /// that has left, which must not make it another client.
+    pub(super) fn add(&self, client: ClientMark) {
         if client.is_unknown() {
-            return true;
+            return;
         }
         let mark = u32::from(client.0) << 16;
         let is_known = self.known.iter().any(|word| {
@@ -82,20 +81,12 @@ impl FailingClients {
         if !is_known {
             self.others.fetch_add(1, Relaxed);
         }
-        is_known
     }
 
     /// Returns the number of failures, without those of the `few` clients that saw most.
     pub(super) fn without(&self, few: usize) -> u32 {
         let rest = self.counts().into_iter().skip(few);
         self.others.load(Relaxed).saturating_add(rest.sum())
-    }
-
-    /// Returns the amount by which the `few` clients with the most failures exceed the next client.
-    pub(super) fn excess(&self, few: usize) -> u32 {
-        let counts = self.counts();
-        let next = counts.get(few).copied().unwrap_or(0);
-        counts.iter().take(few).map(|count| count - next).sum()
     }
 
     pub(super) fn clear(&self) {

@@ -210,15 +210,14 @@ impl GroupStanding {
         &self.0.session_moves
     }
 
-    /// Returns whether the group is in panic mode: too few backends are available, so all are used.
+    /// Returns whether the group is in panic mode: no backend works, so ejections are ignored.
     #[inline]
     #[must_use]
     pub fn is_panicking(&self) -> bool {
         self.0.panicking.load(Relaxed)
     }
 
-    /// Begins or ends panic mode. Workers must not call it.
-    pub fn set_panicking(&self, panicking: bool) {
+    pub(crate) fn set_panicking(&self, panicking: bool) {
         self.0.panicking.store(panicking, Relaxed);
     }
 

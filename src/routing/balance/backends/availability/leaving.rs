@@ -3,7 +3,7 @@
 //! The word of a backend is shared by all tables. It may say `drain` or `maint` only when every
 //! worker has the new table, because the old one may lack the replacement. The new table must not
 //! wait for that, though: the same change may send it clients that the backend should not get.
-//! The exception is a group with panic mode or `fail_open` that has no other backend in rotation.
+//! The exception is a group with `fail_open` that has no other backend in rotation.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -9,14 +9,10 @@
 //! the control thread readmits it. Consecutive failures are counted over all workers together,
 //! because sixteen workers that count to five each would send eighty requests to a dead backend. A
 //! success costs a read, and writes only after a failure.
-//!
-//! An ejected backend may get *half-open permits*: a limited number of live exchanges, over all
-//! workers together, may go to it, and their results are reported to the control thread.
 
 mod account;
 mod clients;
 mod group;
-mod half_open;
 mod leaving;
 
 use std::sync::Arc;
@@ -27,9 +23,7 @@ pub use account::FailureRun;
 use account::{Account, settle};
 pub use clients::ClientMark;
 pub use group::{BreakerState, GroupStanding, Results, Return};
-pub use half_open::HalfOpenProbe;
 pub use leaving::LeavingMark;
-use strum::{EnumString, IntoStaticStr};
 use weir_base::fault::Fault;
 use weir_telemetry::outcome::{FailureKind, Outcome};
 
@@ -44,8 +38,8 @@ pub const RAMP_FULL: u8 = 100;
 
 /// The bits of a word. The lower 32 hold the reported capacity, if `CAPACITY` is set. The ramp is
 /// stored as the difference to 100 percent, so that a healthy backend has a word of zeros. `DOWN`
-/// means unavailable, `EJECTED` ejected; `DRAIN` and `MAINT` are the state that the agent
-/// requests.
+/// means unavailable, `EJECTED` that a total ejection applies; `DRAIN` and `MAINT` are the state
+/// that the agent requests.
 const CAPACITY: u64 = 1 << 32;
 const RAMP_SHIFT: u32 = 33;
 const RAMP_MASK: u64 = 0x7f << RAMP_SHIFT;
@@ -53,18 +47,12 @@ const DOWN: u64 = 1 << 40;
 const EJECTED: u64 = 1 << 41;
 const DRAIN: u64 = 1 << 42;
 const MAINT: u64 = 1 << 43;
-/// The backend has been given half-open permits since it was ejected.
-const HALF_OPEN: u64 = 1 << 44;
 /// The drain time of the backend is over, so sticky clients move to other backends.
 const RELEASED: u64 = 1 << 45;
-/// The backend is ejected because connections to it fail.
-const UNREACHABLE: u64 = 1 << 46;
 /// Its last check was refused: see [`Availability::refused`].
 const REFUSED: u64 = 1 << 47;
 /// The position of [`Availability::others`] in a word.
 const OTHERS_SHIFT: u32 = 48;
-/// All bits that belong to an ejection.
-const EJECTION: u64 = EJECTED | HALF_OPEN | UNREACHABLE;
 
 /// The state of a backend as set by the control thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,7 +62,7 @@ pub struct Availability {
     /// True if only a refused connection makes the backend unavailable. A request to it then shows
     /// as much as a check.
     pub refused: bool,
-    /// The state that the backend's agent requests; panic mode does not override it.
+    /// The state that the backend's agent requests.
     pub state: BackendState,
     /// True if the backend has drained for so long that sticky clients are released.
     pub released: bool,
@@ -120,13 +108,6 @@ impl AvailabilityBits {
         self.0 & (DOWN | EJECTED) == 0
     }
 
-    /// Returns whether panic mode may use the backend. Failed responses do not exclude it; failed
-    /// connects do, and so does a health check or heartbeat that reports it as down.
-    #[must_use]
-    pub fn is_usable_in_panic(self) -> bool {
-        self.0 & (DOWN | UNREACHABLE) == 0
-    }
-
     #[inline]
     #[must_use]
     pub fn is_ejected(self) -> bool {
@@ -137,16 +118,6 @@ impl AvailabilityBits {
     #[must_use]
     pub(crate) fn may_have_returned(self) -> bool {
         self.0 & (REFUSED | EJECTED | DRAIN | MAINT) == REFUSED
-    }
-
-    /// Returns the state of the backend's circuit breaker; an ejection is an open breaker.
-    #[must_use]
-    pub fn breaker(self) -> BreakerState {
-        match self.0 & (EJECTED | HALF_OPEN) {
-            EJECTED => BreakerState::Open,
-            both if both & EJECTED != 0 => BreakerState::HalfOpen,
-            _ => BreakerState::Closed,
-        }
     }
 
     /// Returns the state as set by the control thread.
@@ -285,32 +256,6 @@ impl ExchangeResult {
     }
 }
 
-/// Why a worker ejects a backend.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, EnumString, IntoStaticStr)]
-#[strum(serialize_all = "snake_case")]
-pub enum EjectionCause {
-    /// Too many consecutive responses broke off.
-    #[strum(serialize = "consecutive_broken_responses")]
-    BrokenResponses,
-    /// Too many consecutive connects failed.
-    #[strum(serialize = "consecutive_connect_failures")]
-    ConnectFailures,
-    /// Too many consecutive requests without a response.
-    #[strum(serialize = "consecutive_no_response")]
-    NoResponses,
-    /// Too many consecutive requests that got a status of 500 and above, or no response.
-    #[strum(serialize = "consecutive_5xx")]
-    ServerFailures,
-}
-
-impl EjectionCause {
-    /// Returns the name used in logs and metrics.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        self.into()
-    }
-}
-
 /// The numbers of consecutive failures that eject a backend; 0 turns a limit off. Except for failed
 /// connects, the failures of the `few_clients` clients that saw most do not count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -322,6 +267,18 @@ pub struct ConsecutiveLimits {
     /// Responses that broke off.
     pub broken: u32,
     pub few_clients: usize,
+}
+
+impl ConsecutiveLimits {
+    /// Returns the limits for failures that each count `factor` times.
+    pub(crate) fn divided_by(self, factor: u32) -> ConsecutiveLimits {
+        ConsecutiveLimits {
+            server: self.server.div_ceil(factor),
+            connect: self.connect.div_ceil(factor),
+            broken: self.broken.div_ceil(factor),
+            ..self
+        }
+    }
 }
 
 /// The availability of the slots of one chunk. It is aligned so that it shares no cache line with
@@ -361,7 +318,7 @@ impl AvailabilityBoard {
         }
         let cells = Arc::clone(&self.chunks[chunk]);
         cells.words.0[at].store(0, Relaxed);
-        cells.accounts[at].forget();
+        cells.accounts[at].forget_rows();
         cells.accounts[at].refusing_since.store(0, Relaxed);
         cells.accounts[at].closed_at.store(0, Relaxed);
         BackendAvailability { cells, at }
@@ -432,10 +389,10 @@ impl BackendAvailability {
             BackendState::Ready => 0,
         };
         // An update is retried if it collides with another update, which is rare: workers change
-        // only the ejection bits. An unchanged word is not written, because each write takes the
+        // only the bit of ejections. An unchanged word is not written, because each write takes the
         // cache line from all workers that read it.
         let changed = self.bits().fetch_update(AcqRel, Relaxed, |held| {
-            let updated = held & EJECTION | word;
+            let updated = held & EJECTED | word;
             (updated != held).then_some(updated)
         });
         if changed.is_ok_and(|held| (held ^ word) & (DOWN | MAINT) != 0) {
@@ -461,36 +418,28 @@ impl BackendAvailability {
         AvailabilityBits(self.bits().load(SeqCst))
     }
 
-    /// Returns whether a worker has ejected the backend.
+    /// Returns whether an ejection keeps the backend out of rotation.
     #[must_use]
     pub fn is_ejected(&self) -> bool {
         self.latest_word().is_ejected()
     }
 
-    /// Ejects the backend; returns false if it was ejected already. `Group::eject` also checks how
-    /// many backends may be ejected.
-    pub fn eject(&self) -> bool {
+    /// Sets whether a total ejection keeps the backend out of rotation, and returns whether that
+    /// has changed. Only the judgement, which owns ejections, may call it.
+    pub(crate) fn set_ejected(&self, is_ejected: bool) -> bool {
         // `SeqCst`: if two workers eject two backends of a group at once, at least one must see
         // both.
-        self.bits().fetch_or(EJECTED, SeqCst) & EJECTED == 0
+        let changed = self.bits().fetch_update(SeqCst, SeqCst, |held| {
+            (AvailabilityBits(held).is_ejected() != is_ejected).then_some(held ^ EJECTED)
+        });
+        changed.is_ok()
     }
 
-    /// Keeps panic mode from using the backend until it is readmitted, because connections to it
-    /// fail.
-    pub fn set_unreachable(&self) {
-        self.bits().fetch_or(UNREACHABLE, AcqRel);
-    }
-
-    /// Reverts an ejection that left too few backends.
-    pub(super) fn undo_eject(&self) {
-        self.bits().fetch_and(!EJECTED, SeqCst);
-    }
-
-    /// Ends an ejection and resets the failure counts and half-open permits. Workers must
-    /// not call it.
+    /// Puts an ejected backend back into rotation, and resets the counts of consecutive failures.
+    /// Workers must not call it.
     pub fn readmit(&self) {
-        self.account().forget();
-        if self.bits().fetch_and(!EJECTION, SeqCst) & EJECTED != 0 {
+        self.account().forget_rows();
+        if self.set_ejected(false) {
             self.count_outage();
         }
     }
@@ -567,48 +516,6 @@ impl BackendAvailability {
         has_ended
     }
 
-    /// Resets the counts of consecutive failures, because earlier results no longer apply.
-    pub fn forget_rows(&self) {
-        self.account().forget_rows();
-    }
-
-    /// Lets `count` exchanges go to the ejected backend; replaces any permits left, and forgets
-    /// earlier failures. Workers must not call it.
-    pub fn grant_half_open_permits(&self, count: u32) {
-        self.forget_rows();
-        self.account().half_open_permits.store(count, Relaxed);
-        match count {
-            0 => self.bits().fetch_and(!HALF_OPEN, AcqRel),
-            _ => self.bits().fetch_or(HALF_OPEN, AcqRel),
-        };
-    }
-
-    /// Permits one exchange before the time of the ejection is over, or withdraws that permit.
-    /// Unlike the permits of a half-open backend, it is used up whatever the result is.
-    /// Workers must not call it.
-    pub fn permit_early_probe(&self, is_permitted: bool) {
-        self.account()
-            .half_open_permits
-            .store(is_permitted.into(), Relaxed);
-    }
-
-    /// Returns whether the time of the ejection is over, and probes decide whether it ends.
-    pub(crate) fn is_half_open(&self) -> bool {
-        self.word().0 & HALF_OPEN != 0
-    }
-
-    /// Returns whether a half-open permit is left.
-    #[must_use]
-    pub fn has_half_open_permits(&self) -> bool {
-        self.account().half_open_permits.load(Relaxed) > 0
-    }
-
-    /// Takes a half-open permit, if one is left.
-    #[must_use]
-    pub fn take_half_open_permit(&self) -> HalfOpenProbe {
-        HalfOpenProbe::take(self)
-    }
-
     /// Ends the run of failures that the success of an exchange contradicts. Failures have no
     /// effect.
     #[inline]
@@ -640,11 +547,6 @@ impl BackendAvailability {
         group: &GroupStanding,
     ) -> Option<FailureRun> {
         self.account().fail(result, client, limits, group)
-    }
-
-    /// Returns how many more failures do not count in percentages, now that a client saw one.
-    pub(super) fn discount(&self, client: ClientMark, limits: &ConsecutiveLimits) -> i32 {
-        self.account().discount(client, limits.few_clients)
     }
 
     fn bits(&self) -> &AtomicU64 {

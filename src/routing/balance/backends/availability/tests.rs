@@ -1,12 +1,11 @@
-//! Tests of the availability of one backend: its values are read back as set, and ejections,
-//! half-open permits and failures are shared by all threads.
-
-use std::sync::atomic::AtomicU32;
+//! Tests of the availability of one backend: its values are read back as set, and its
+//! consecutive failures are counted.
 
 use proptest::prelude::*;
 use weir_base::id::WorkerId;
 
 use super::*;
+use crate::backends::judgement::EjectionCause;
 
 const FIVE: ConsecutiveLimits = ConsecutiveLimits {
     server: 5,
@@ -67,7 +66,7 @@ proptest! {
         let cell = cell();
         let standing = Availability { available, refused, state, released, ramp, capacity, others };
         if ejected {
-            prop_assert!(cell.eject());
+            prop_assert!(cell.set_ejected(true));
         }
         cell.set(standing);
         prop_assert_eq!(cell.get(), standing);
@@ -194,42 +193,6 @@ fn a_row_knows_what_its_group_had_done_when_it_began() {
 }
 
 #[test]
-fn panic_mode_uses_backends_ejected_for_responses() {
-    let cell = cell();
-    cell.eject();
-    assert!(cell.word().is_usable_in_panic());
-    cell.set_unreachable();
-    cell.set(Availability::default());
-    assert!(!cell.word().is_usable_in_panic());
-    cell.readmit();
-    assert!(cell.word().is_plain());
-    cell.eject();
-    cell.set(Availability {
-        available: false,
-        ..Availability::default()
-    });
-    assert!(!cell.word().is_usable_in_panic());
-}
-
-#[test]
-fn one_thread_ejects_and_half_open_permits_are_shared() {
-    let cell = cell();
-    let (won, taken) = (AtomicU32::new(0), AtomicU32::new(0));
-    cell.grant_half_open_permits(3);
-    std::thread::scope(|scope| {
-        for _ in 0..8 {
-            scope.spawn(|| {
-                won.fetch_add(u32::from(cell.eject()), Relaxed);
-                let spent = cell.take_half_open_permit().spend();
-                taken.fetch_add(u32::from(spent), Relaxed);
-            });
-        }
-    });
-    assert_eq!((won.into_inner(), taken.into_inner()), (1, 3));
-    assert!(cell.is_ejected() && !cell.has_half_open_permits());
-}
-
-#[test]
 fn a_slot_that_changes_hands_begins_again() {
     let mut standings = AvailabilityBoard::default();
     let old = standings.claim(700);
@@ -243,15 +206,11 @@ fn a_slot_that_changes_hands_begins_again() {
         capacity: Some(0),
         others: 9,
     });
-    old.eject();
-    assert_eq!(old.word().breaker(), BreakerState::Open);
-    old.grant_half_open_permits(2);
-    assert_eq!(old.word().breaker(), BreakerState::HalfOpen);
+    old.set_ejected(true);
     assert_eq!(notes(&old, &[ExchangeResult::ConnectFailed; 2], &FIVE), []);
     assert!(!before.word(700).is_up(), "a clone shares");
     let new = standings.claim(700);
-    assert!(new.word().is_plain() && !new.has_half_open_permits());
-    assert_eq!(new.word().breaker(), BreakerState::Closed);
+    assert!(new.word().is_plain());
     assert_eq!(notes(&new, &[ExchangeResult::ConnectFailed], &FIVE), []);
     assert!(standings.word(1_000_000).is_plain());
     assert!(standings.memory_bytes() > 0);
@@ -270,7 +229,7 @@ fn responses_that_break_off_are_a_row_of_their_own() {
         notes(&cell, &fifth, &FIVE),
         [EjectionCause::BrokenResponses]
     );
-    cell.forget_rows();
+    cell.readmit();
     assert_eq!(notes(&cell, &four, &FIVE), []);
 }
 
@@ -294,7 +253,7 @@ fn failures_of_few_clients_do_not_count() {
             "four of a third"
         );
         assert!(!notes_of(&cell, &row(result, 3..4, 1), &limits).is_empty());
-        cell.forget_rows();
+        cell.readmit();
         assert_eq!(notes_of(&cell, &row(result, 0..100, 6), &limits), []);
         assert_eq!(notes_of(&cell, &row(result, 100..101, 1), &limits).len(), 1);
     }
@@ -310,29 +269,4 @@ fn failures_of_few_clients_do_not_count() {
         assert_eq!(clients.map(fail), [None; 3]);
     }
     cell.succeeded(Responded);
-}
-
-#[test]
-fn failures_count_in_percentages_as_far_as_several_clients_see_them() {
-    let limits = ConsecutiveLimits {
-        few_clients: 2,
-        ..FIVE
-    };
-    let counted = |clients: &[u64]| {
-        let cell = cell();
-        let discount = |client: &u64| cell.discount(ClientMark::from(*client), &limits);
-        clients.len() as i32 - clients.iter().map(discount).sum::<i32>()
-    };
-    let unknown = ClientMark::from(None);
-    assert_eq!([(); 9].map(|()| cell().discount(unknown, &limits)), [1; 9]);
-    let cycle = |count: u64| (0..count).cycle().take(960).collect::<Vec<_>>();
-    assert_eq!([1, 2].map(|count| counted(&cycle(count))), [0, 0]);
-    for count in [3, 10, 500] {
-        let counted = counted(&cycle(count));
-        assert!((860..=960).contains(&counted), "{count}: {counted}");
-    }
-    // Among a thousand failures of two clients there are fifty of others.
-    let attack = (0..1000).map(|at| if at % 20 == 0 { 2 + at } else { at % 2 });
-    let counted = counted(&attack.collect::<Vec<_>>());
-    assert!((50..=200).contains(&counted), "{counted}");
 }

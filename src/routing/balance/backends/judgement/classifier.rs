@@ -2,24 +2,25 @@
 //!
 //! URLs are similar if they have the same host and the same first two segments of the path, not
 //! counting segments with a digit. A URL that works hides a failing one in its class, so similar
-//! URLs claim a class for themselves while one is free. Static files have classes apart: a site has
-//! hundreds, and they go on working while its application hangs.
+//! URLs claim a class for themselves while one is free. The others share a few classes, so that
+//! they cannot hide or confirm a failure in a claimed one. Static files share classes of their own:
+//! a site has hundreds, and they go on working while its application hangs.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use weir_hashing::hash_key;
 
 use super::atomics::{AtomicStamp, MilliStamp};
-use super::url_class::{CLASSES, ClassHistory, UrlClass};
+use super::review::EVIDENCE_MILLIS;
+use super::url_class::{CLASSES, ClassHistory, ClassSet, UrlClass};
 
-const FILE_CLASSES: usize = 4;
-const PAGE_CLASSES: usize = CLASSES - FILE_CLASSES;
+/// Number of classes that pages share. They follow those that can be claimed, and as many for
+/// static files come last.
+const SHARED_CLASSES: usize = 2;
+const CLAIMED_CLASSES: usize = CLASSES - 2 * SHARED_CLASSES;
 
-/// Number of classes that a URL can claim. If all are taken, it shares the first.
+/// Number of classes that a URL can claim.
 const CANDIDATES: usize = 16;
-
-/// A class that has had no request for this long can be claimed again.
-const IDLE_MILLIS: u32 = 300_000;
 
 /// Minimum time between two searches for an idle class, so that invented URLs cost little.
 const SEARCH_MILLIS: u32 = 100;
@@ -27,7 +28,7 @@ const SEARCH_MILLIS: u32 = 100;
 /// The classes of one group.
 pub(super) struct ClassTable {
     /// A hash of the URLs that have claimed each class; 0 if it is free.
-    owners: [AtomicU32; PAGE_CLASSES],
+    owners: [AtomicU32; CLAIMED_CLASSES],
     searched: AtomicStamp,
     classes: [ClassHistory; CLASSES],
 }
@@ -55,7 +56,7 @@ impl ClassTable {
             .take(if is_file { 1 } else { 2 })
             .fold(hash_key(0, host), hash_key);
         let index = if is_file {
-            PAGE_CLASSES + hash as usize % FILE_CLASSES
+            CLAIMED_CLASSES + SHARED_CLASSES + hash as usize % SHARED_CLASSES
         } else {
             self.find_or_claim(hash, now_micros)
         };
@@ -65,8 +66,8 @@ impl ClassTable {
     #[inline]
     fn find_or_claim(&self, hash: u64, now_micros: u64) -> usize {
         let owner = (hash >> 32) as u32 | 1;
-        let first = hash as u32 as usize % PAGE_CLASSES;
-        let mut candidates = (first..first + CANDIDATES).map(|index| index % PAGE_CLASSES);
+        let first = hash as u32 as usize % CLAIMED_CLASSES;
+        let mut candidates = (first..first + CANDIDATES).map(|index| index % CLAIMED_CLASSES);
         let now = MilliStamp::from_micros(now_micros);
         for index in candidates.clone() {
             match self.owners[index].load(Relaxed) {
@@ -77,11 +78,11 @@ impl ClassTable {
         }
         if self.searched.renew(now, SEARCH_MILLIS)
             && let Some(index) =
-                candidates.find(|index| self.classes[*index].idle_millis(now) >= IDLE_MILLIS)
+                candidates.find(|index| self.classes[*index].idle_millis(now) >= EVIDENCE_MILLIS)
         {
             return self.claim(index, owner, now);
         }
-        first
+        CLAIMED_CLASSES + first % SHARED_CLASSES
     }
 
     /// If two workers claim a class at once, the loser's next request claims another.
@@ -90,6 +91,19 @@ impl ClassTable {
         self.classes[index].start_over(now);
         self.owners[index].store(owner, Relaxed);
         index
+    }
+}
+
+/// Returns all classes of pages for one that pages share, and all of static files for one of those.
+/// The result is empty for a claimed class.
+pub(super) fn similar_shared_classes(class: UrlClass) -> ClassSet {
+    let files = u64::MAX << (CLASSES - SHARED_CLASSES);
+    if class.index() < CLAIMED_CLASSES {
+        ClassSet::default()
+    } else if ClassSet::from_bits(files).contains(class) {
+        ClassSet::from_bits(files)
+    } else {
+        ClassSet::from_bits(!files)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! An ordinary request only updates a few times, each at most once in a millisecond. Once a backend
 //! has left a class without a response for a moment, some of its further requests are noted as
-//! *strikes*. They stay when their clients leave, and become void with the next response of that
-//! class. The health tracker weighs them in [`super::suspension`].
+//! *misses*. They stay when their clients leave, and become void with the next response of that
+//! class. The health tracker weighs them in [`super::review`].
 //!
 //! The tables are allocated with the first request, so idle groups and backends have none.
 
@@ -15,24 +15,27 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::atomics::{AtomicStamp, MilliStamp};
 use super::classifier::ClassTable;
-use super::suspension::Suspension;
-use super::url_class::{
-    CLASSES, ClassHistory, ClassSet, POLL_MILLIS_MIN, RequestProfile, UrlClass, WORK_MILLIS_MIN,
-};
+use super::ejection::{Ejection, Measure};
+use super::flood::FloodDetector;
+use super::url_class::{CLASSES, ClassHistory, RequestProfile, UrlClass, WORK_MILLIS_MIN};
 
-/// Requests become strikes once an earlier one has been without a response for this long.
+/// Requests become misses once an earlier one has been without a response for this long. It is also
+/// the least time between two comparisons.
 const GRACE_MILLIS: u32 = 250;
 
-/// Minimum time between two strikes of a class. A burst of requests is a single piece of evidence.
-const STRIKE_INTERVAL_MILLIS: u32 = 100;
+/// Minimum time between two misses of a class. A burst of requests is a single piece of evidence.
+const MISS_INTERVAL_MILLIS: u32 = 100;
 
-/// A backend with this many strikes takes further ones only for classes that have fewer than
-/// [`CLASS_STRIKES_MIN`], so that long polls or a broken URL cannot crowd out the others.
-pub(super) const STRIKES_MAX: usize = 128;
-const CLASS_STRIKES_MIN: usize = 16;
+/// A backend with this many misses takes further ones only for classes that have fewer than
+/// [`CLASS_MISSES_MIN`], so that long polls or a broken URL cannot crowd out the others.
+pub(super) const MISSES_MAX: usize = 128;
+const CLASS_MISSES_MIN: usize = 16;
 
 /// Fewer clients that leave show nothing about a class.
 const DESERTED_MIN: u32 = 3;
+
+/// The time within which backends are expected to recover from an outage of all of them.
+const SETTLE_MILLIS: u32 = 2000;
 
 /// The points at which a response shows that its backend works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,9 +48,9 @@ pub(super) enum Milestone {
 
 /// A request that a backend has not served so far.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Strike {
+pub(super) struct MissedRequest {
     pub(super) profile: RequestProfile,
-    pub(super) kind: StrikeKind,
+    pub(super) kind: MissKind,
     /// When the request was sent, or when its response failed after the head.
     pub(super) time: MilliStamp,
     /// When another backend was first seen to have served a later request of the class.
@@ -55,7 +58,7 @@ pub(super) struct Strike {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StrikeKind {
+pub(super) enum MissKind {
     /// There is no response yet. It counts once that is late.
     Outstanding,
     /// The client or a timeout has ended the wait.
@@ -66,13 +69,13 @@ pub(super) enum StrikeKind {
     Stalled,
 }
 
-impl StrikeKind {
+impl MissKind {
     /// Returns the milestone that the backend must reach to refute it.
     pub(super) fn milestone(self) -> Milestone {
         match self {
-            StrikeKind::Outstanding | StrikeKind::GivenUp => Milestone::Head,
-            StrikeKind::Failed(milestone) => milestone,
-            StrikeKind::Stalled => Milestone::End,
+            MissKind::Outstanding | MissKind::GivenUp => Milestone::Head,
+            MissKind::Failed(milestone) => milestone,
+            MissKind::Stalled => Milestone::End,
         }
     }
 }
@@ -90,6 +93,8 @@ struct SharedGroupHistory {
     /// even after the system's time was set.
     clock: AtomicStamp,
     reviewed: AtomicStamp,
+    /// When the requests of the backends were last counted.
+    counted: AtomicStamp,
     needs_review: AtomicBool,
     is_filtering: AtomicBool,
 }
@@ -125,30 +130,9 @@ impl GroupHistory {
                 .is_some_and(|usual| 4 * millis < usual.into())
     }
 
-    pub(crate) fn is_silent_for(&self, micros: u64, now_micros: u64) -> bool {
-        u64::from(self.silence_millis(MilliStamp::from_micros(now_micros))) >= micros / 1000
-    }
-
     /// Reports whether a class is known to get nearly all its responses in time.
     pub(crate) fn is_prompt(&self, class: UrlClass) -> bool {
         self.class(class).is_prompt()
-    }
-
-    /// Reports whether a later request was served while one of `class` waited for `micros`, which
-    /// shows that the backends have a free worker. Other classes count unless they need much less
-    /// time, or may be long polls. If this one may consist of long polls, they all do.
-    pub(crate) fn was_overtaken(&self, class: UrlClass, micros: u64, now_micros: u64) -> bool {
-        let sent = MilliStamp::from_micros(now_micros.saturating_sub(micros));
-        let now = MilliStamp::from_micros(now_micros);
-        let comparable = match self.class(class).work_millis() {
-            0 | POLL_MILLIS_MIN.. => 0..=u32::MAX,
-            usual => (usual / 4).max(WORK_MILLIS_MIN)..=(usual * 4).max(POLL_MILLIS_MIN),
-        };
-        ClassSet::ALL.iter().any(|other| {
-            let history = self.class(other);
-            (other == class || comparable.contains(&history.work_millis()))
-                && history.has_worked_since(sent, now)
-        })
     }
 
     /// Records the time of an event, and returns it.
@@ -178,10 +162,12 @@ impl GroupHistory {
         self.0.needs_review.store(true, Relaxed);
     }
 
-    /// Returns the time for a review, if one was requested and the clock has moved since the last.
-    pub(super) fn begin_review(&self) -> Option<MilliStamp> {
+    /// Returns the time for a review, if one was requested. Without ejections, the clock must have
+    /// moved since the last. With them, a check or a change may have an effect too.
+    pub(super) fn begin_review(&self, is_panicking: bool) -> Option<MilliStamp> {
         let now = self.now();
-        if !self.0.needs_review.load(Relaxed) || self.0.reviewed.get() == now {
+        let is_idle = self.0.reviewed.get() == now && !self.is_filtering() && !is_panicking;
+        if !self.0.needs_review.load(Relaxed) || is_idle {
             return None;
         }
         self.0.needs_review.store(false, Relaxed);
@@ -189,7 +175,15 @@ impl GroupHistory {
         Some(now)
     }
 
-    /// Reports whether picks have to look at suspensions.
+    /// Returns the time of the latest event once in each second that has any, and the milliseconds
+    /// since the previous result.
+    pub(super) fn begin_count(&self) -> Option<(MilliStamp, u32)> {
+        let now = self.now();
+        let millis = self.0.counted.age(now);
+        (now != MilliStamp::NEVER && self.0.counted.renew(now, 1000)).then_some((now, millis))
+    }
+
+    /// Reports whether picks have to look at ejections.
     #[inline]
     pub(super) fn is_filtering(&self) -> bool {
         self.0.is_filtering.load(Relaxed)
@@ -205,9 +199,15 @@ pub(super) struct BackendHistory {
     classes: [ClassProgress; CLASSES],
     /// When a response last failed after its head.
     broke_off: AtomicStamp,
-    /// Workers never wait for this lock. If it is taken, they leave their strike out.
-    strikes: Mutex<Vec<Strike>>,
-    pub(super) suspension: Suspension,
+    /// Workers never wait for this lock. If it is taken, they leave their miss out.
+    misses: Mutex<Vec<MissedRequest>>,
+    is_in_trouble: AtomicBool,
+    /// When a request was last diverted for a comparison.
+    compared: AtomicStamp,
+    /// Since when hanging requests have filled the backend's limit while others respond.
+    pub(super) clogged_alone: AtomicStamp,
+    pub(super) flood: FloodDetector,
+    pub(super) ejection: Ejection,
 }
 
 /// The responses of one backend to one class.
@@ -219,9 +219,9 @@ pub(super) struct ClassProgress {
     prompt: AtomicStamp,
     /// When the first request after the last head was sent.
     waiting: AtomicStamp,
-    last_strike: AtomicStamp,
-    /// Number of strikes since `waiting`, including those for which there was no room.
-    strikes: AtomicU32,
+    last_miss: AtomicStamp,
+    /// Number of misses since `waiting`, including those for which there was no room.
+    misses: AtomicU32,
     /// Number of those whose clients have left after the response was late.
     deserted: AtomicU32,
 }
@@ -231,8 +231,12 @@ impl Default for BackendHistory {
         BackendHistory {
             classes: std::array::from_fn(|_| ClassProgress::default()),
             broke_off: AtomicStamp::default(),
-            strikes: Mutex::default(),
-            suspension: Suspension::default(),
+            misses: Mutex::default(),
+            is_in_trouble: AtomicBool::default(),
+            compared: AtomicStamp::default(),
+            clogged_alone: AtomicStamp::default(),
+            flood: FloodDetector::default(),
+            ejection: Ejection::default(),
         }
     }
 }
@@ -265,29 +269,29 @@ impl BackendHistory {
         self.broke_off.age(now)
     }
 
-    /// Notes a strike, unless its class has had one a moment ago. Returns whether it was noted.
+    /// Notes a miss, unless its class has had one a moment ago. Returns whether it was noted.
     #[cold]
-    pub(super) fn add_strike(
+    pub(super) fn add_miss(
         &self,
         profile: RequestProfile,
-        kind: StrikeKind,
+        kind: MissKind,
         time: MilliStamp,
         now: MilliStamp,
     ) -> bool {
         let progress = self.class(profile.class);
-        if !progress.last_strike.renew(now, STRIKE_INTERVAL_MILLIS) {
+        if !progress.last_miss.renew(now, MISS_INTERVAL_MILLIS) {
             return false;
         }
-        progress.strikes.fetch_add(1, Relaxed);
-        let Some(mut strikes) = self.strikes.try_lock() else {
+        progress.misses.fetch_add(1, Relaxed);
+        let Some(mut misses) = self.misses.try_lock() else {
             return false;
         };
-        let similar = strikes
+        let similar = misses
             .iter()
-            .filter(|strike| strike.profile.class == profile.class);
-        let has_room = strikes.len() < STRIKES_MAX || similar.count() < CLASS_STRIKES_MIN;
+            .filter(|miss| miss.profile.class == profile.class);
+        let has_room = misses.len() < MISSES_MAX || similar.count() < CLASS_MISSES_MIN;
         if has_room {
-            strikes.push(Strike {
+            misses.push(MissedRequest {
                 profile,
                 kind,
                 time,
@@ -297,47 +301,85 @@ impl BackendHistory {
         has_room
     }
 
-    /// Changes the kind of the strike of a request, or removes the strike if `kind` is `None`.
-    pub(super) fn settle_strike(
-        &self,
-        class: UrlClass,
-        sent: MilliStamp,
-        kind: Option<StrikeKind>,
-    ) {
-        let Some(mut strikes) = self.strikes.try_lock() else {
+    /// Changes the kind of the miss of a request, or removes the miss if `kind` is `None`.
+    pub(super) fn settle_miss(&self, class: UrlClass, sent: MilliStamp, kind: Option<MissKind>) {
+        let Some(mut misses) = self.misses.try_lock() else {
             return;
         };
-        let position = strikes
+        let position = misses
             .iter()
-            .rposition(|strike| strike.time == sent && strike.profile.class == class);
+            .rposition(|miss| miss.time == sent && miss.profile.class == class);
         match (position, kind) {
-            (Some(position), Some(kind)) => strikes[position].kind = kind,
-            (Some(position), None) => _ = strikes.remove(position),
+            (Some(position), Some(kind)) => misses[position].kind = kind,
+            (Some(position), None) => _ = misses.remove(position),
             (None, _) => {}
         }
     }
 
-    /// Removes the strike of a request as if it had never been noted.
-    pub(super) fn withdraw_strike(&self, class: UrlClass, sent: MilliStamp) {
-        self.settle_strike(class, sent, None);
+    /// Removes the miss of a request as if it had never been noted.
+    pub(super) fn withdraw_miss(&self, class: UrlClass, sent: MilliStamp) {
+        self.settle_miss(class, sent, None);
         let progress = self.class(class);
-        progress.last_strike.withdraw(sent);
-        let count = progress.strike_count();
-        progress.strikes.store(count.saturating_sub(1), Relaxed);
+        progress.last_miss.withdraw(sent);
+        let count = progress.miss_count();
+        progress.misses.store(count.saturating_sub(1), Relaxed);
     }
 
-    /// Locks the strikes. Workers must not call it.
-    pub(super) fn strikes(&self) -> MutexGuard<'_, Vec<Strike>> {
-        self.strikes.lock()
+    /// Locks the misses. Workers must not call it.
+    pub(super) fn misses(&self) -> MutexGuard<'_, Vec<MissedRequest>> {
+        self.misses.lock()
     }
 
-    /// Drops all evidence against the backend, and ends its suspension. Workers must not call it.
-    pub(super) fn forget(&self) {
-        *self.strikes() = Vec::new();
-        self.suspension.lift();
+    /// Drops the misses of the backend, and what follows from them. Workers must not call it.
+    pub(super) fn forget_misses(&self) {
+        *self.misses() = Vec::new();
+        self.ejection.clear_findings();
+        self.set_in_trouble(false);
         for progress in &self.classes {
             progress.waiting.set(MilliStamp::NEVER);
         }
+    }
+
+    pub(super) fn needs_review(&self) -> bool {
+        self.ejection.is_total()
+            || self.ejection.has_findings()
+            || self.is_in_trouble()
+            || !self.misses().is_empty()
+    }
+
+    /// Reports whether the backend has lately served nothing, whatever the others do.
+    pub(super) fn is_in_trouble(&self) -> bool {
+        self.is_in_trouble.load(Relaxed)
+    }
+
+    pub(super) fn set_in_trouble(&self, is_in_trouble: bool) {
+        self.is_in_trouble.store(is_in_trouble, Relaxed);
+    }
+
+    /// Reports whether a finding with this measure applies to a request.
+    pub(super) fn is_subject_to(
+        &self,
+        measure: Measure,
+        profile: RequestProfile,
+        now: MilliStamp,
+    ) -> bool {
+        self.ejection
+            .find(|finding| finding.measure == measure && finding.applies_to(profile, self, now))
+            .is_some()
+    }
+
+    /// Returns whether this request is to be diverted for a comparison, and records that it is.
+    /// Between two comparisons, the backend itself must have had a request.
+    pub(super) fn take_comparison(&self, profile: RequestProfile, now: MilliStamp) -> bool {
+        self.is_subject_to(Measure::Compare, profile, now)
+            && self.class(profile.class).miss_age(now) < self.compared.age(now)
+            && self.compared.renew(now, GRACE_MILLIS)
+    }
+
+    /// Reports whether the backend is worth a comparison. If it has only just recovered, the others
+    /// may be about to recover as well.
+    pub(super) fn may_serve(&self, class: UrlClass, now: MilliStamp) -> bool {
+        !self.is_in_trouble() && self.class(class).miss_age(now) >= SETTLE_MILLIS
     }
 }
 
@@ -353,7 +395,7 @@ impl ClassProgress {
         // On a busy backend, this would otherwise be written for every request.
         if head != now {
             self.waiting.set(now);
-            self.strikes.store(0, Relaxed);
+            self.misses.store(0, Relaxed);
             self.deserted.store(0, Relaxed);
         }
         head == self.prompt.get()
@@ -387,13 +429,13 @@ impl ClassProgress {
         }
     }
 
-    /// Reports whether a request that is sent now is a strike.
+    /// Reports whether a request that is sent now is a miss.
     #[inline]
     pub(super) fn is_behind(&self, now: MilliStamp) -> bool {
         self.silence_millis(now) >= GRACE_MILLIS
     }
 
-    /// Records that the client of a strike has left after the response was late.
+    /// Records that the client of a miss has left after the response was late.
     pub(super) fn note_departure(&self, sent: MilliStamp, now: MilliStamp) {
         if sent.age(now) <= self.silence_millis(now) {
             self.deserted.fetch_add(1, Relaxed);
@@ -403,15 +445,15 @@ impl ClassProgress {
     /// Reports whether most clients give up. Those of long polls mostly wait for their responses.
     pub(super) fn is_deserted(&self, now: MilliStamp) -> bool {
         let deserted = self.deserted.load(Relaxed);
-        self.is_behind(now) && deserted >= DESERTED_MIN && 2 * deserted > self.strike_count()
+        self.is_behind(now) && deserted >= DESERTED_MIN && 2 * deserted > self.miss_count()
     }
 
-    pub(super) fn strike_age(&self, now: MilliStamp) -> u32 {
-        self.last_strike.age(now)
+    pub(super) fn miss_age(&self, now: MilliStamp) -> u32 {
+        self.last_miss.age(now)
     }
 
-    pub(super) fn strike_count(&self) -> u32 {
-        self.strikes.load(Relaxed)
+    pub(super) fn miss_count(&self) -> u32 {
+        self.misses.load(Relaxed)
     }
 
     pub(super) fn prompt_response_age(&self, now: MilliStamp) -> u32 {

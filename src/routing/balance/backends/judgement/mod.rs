@@ -1,41 +1,44 @@
 //! Judges backends by the outcomes of their requests, before any policy ranks them.
 //!
 //! Every judgement compares a backend with the rest of its group, because a fault that all of them
-//! share is no reason to avoid one. There are three, from the mildest to the most severe:
+//! share is no reason to pass over one. A backend has a score and a state:
 //!
-//! | judgement | evidence | effect |
-//! |---|---|---|
-//! | less [`trust`] | more errors, or slower | a handicap in policies that rank by load |
-//! | [`suspension`] | serves none of the requests that others serve | gets only probes |
-//! | ejection ([`outlier`]) | a run of failures of several clients | is down for a while |
+//! - [`trust`] falls with errors and slowness. It is a handicap in policies that rank by load, and
+//!   never excludes a backend.
+//! - [`ejection`] leaves a backend only probes. A worker begins it after a run of failures
+//!   ([`outlier`]), and the [`review`] for requests that the backend has missed.
 //!
 //! Workers report each attempt to [`observer`], which updates the [`history`] of its backend and of
-//! its [`url_class`]. [`filter`] applies suspensions to a pick, and [`avoidance`] explains the
+//! its [`url_class`]. [`filter`] applies ejections to a pick, and [`impairment`] explains the
 //! result to operators. README.md has the decisions.
 
 mod atomics;
-mod avoidance;
 mod classifier;
+mod ejection;
 mod filter;
+mod flood;
 mod history;
+mod impairment;
 mod norm;
 mod observer;
-pub mod outlier;
-mod suspension;
+mod outlier;
+mod probes;
+mod review;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod unserved;
 mod url_class;
-mod victims;
 
-pub use avoidance::{Avoidance, Estimate, estimate};
 pub(super) use classifier::significant_segments;
-pub use filter::AttemptPurpose;
-pub(super) use filter::SuspensionFilter;
+pub use ejection::{Ejection, EjectionCause, EjectionScope};
+pub use filter::{AttemptPurpose, EjectionFilter, GroupVerdicts};
 pub use history::GroupHistory;
+pub use impairment::{Estimate, Impairment, estimate};
 pub use norm::{GroupNorm, Norms};
-pub use observer::{AttemptProgress, ProbedLoad};
+pub use observer::{AttemptProgress, BackendJudge, ProbedLoad};
+pub use review::review_ejections;
 pub use trust::Reputation;
 pub(super) use trust::{Reputations, SharedReputation};
-pub(super) use url_class::{CLASSES, ClassSet, POLL_MILLIS_MIN, WORK_MILLIS_MIN};
+pub(super) use url_class::{CLASSES, ClassSet};
 pub use url_class::{RequestProfile, UrlClass};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use weir_base::id::{BackendSlot, WorkerId};
 
 use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
-use super::trust::{DEVIATION_MAX, VARIANCE_TOLERATED};
+use super::trust::{DEVIATION_MAX, STEP, VARIANCE_TOLERATED};
 
 /// Number of group slots in a chunk, which takes 2 KiB for each worker.
 const CHUNK_SLOTS: usize = 64;
@@ -16,9 +16,6 @@ const CHUNK_SLOTS: usize = 64;
 /// Weight of one observation in the usual time and the usual error rate. They follow a change
 /// faster than the values of a backend do, so a change that affects all backends marks none.
 const PEER_STEP: f32 = 1.0 / 8.0;
-
-/// Weight of one exchange in the usual duration, and in the variance of times.
-const SLOW_STEP: f32 = 1.0 / 32.0;
 
 /// A request is old after this many usual durations, but not before [`PATIENCE_MIN_MICROS`].
 const PATIENCE_DURATIONS: f32 = 20.0;
@@ -96,7 +93,7 @@ impl Norm {
             0.0 => took,
             usual => {
                 let deviation = (took / usual).ln().clamp(-DEVIATION_MAX, DEVIATION_MAX);
-                usual * (1.0 + deviation * SLOW_STEP)
+                usual * (1.0 + deviation * STEP)
             }
         });
     }
@@ -140,7 +137,7 @@ impl Norm {
             let bounded = deviation.clamp(-DEVIATION_MAX, DEVIATION_MAX);
             self.log_time.set(usual + bounded * step);
             self.variance
-                .set(variance + (bounded * bounded - variance) * SLOW_STEP);
+                .set(variance + (bounded * bounded - variance) * STEP);
             deviation
         });
         let deviation = ResultDeviation {

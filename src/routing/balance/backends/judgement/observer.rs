@@ -1,24 +1,23 @@
-//! Records the course of each attempt: for trust, for suspensions, and for the policy's load.
+//! Records the course of each attempt: for trust, for ejections, and for the policy's load.
 
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::id::{BackendIndex, WorkerId};
-use weir_config::{Adaptive, PolicyKind};
+use weir_config::PolicyKind;
 use weir_telemetry::outcome::{FailureKind, Outcome};
 
 use super::atomics::MilliStamp;
-use super::history::{Milestone, StrikeKind};
+use super::ejection::Measure;
+use super::history::{BackendHistory, Milestone, MissKind};
 use super::norm::Observation;
-use super::suspension::Measure;
 use super::url_class::{LATE_MILLIS_MIN, RequestProfile, SampleResult};
-use crate::backends::availability::AvailabilityBits;
 use crate::backends::load::Period;
 use crate::table::{Backend, Group};
 
 /// A shorter wait for a backend may be the time that it takes to connect.
 const CONNECT_MILLIS: u32 = 100;
 
-/// Requests that are cancelled early count as overdue once their strikes weigh this much, each at
+/// Requests that are cancelled early count as overdue once their misses weigh this much, each at
 /// least [`SURPRISE_MIN`]. Type-ahead has short runs of such requests all the time.
 const STUCK: f32 = 6.0;
 const SURPRISE_MIN: f32 = 0.5;
@@ -41,7 +40,7 @@ pub struct AttemptProgress {
     affects_trust: bool,
     /// True if it is the sample of its class.
     is_sample: bool,
-    is_strike: bool,
+    is_miss: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,9 +76,10 @@ impl AttemptProgress {
         now_micros: u64,
     ) -> AttemptProgress {
         let now = MilliStamp::from_micros(now_micros);
-        let load = &group.backends[index.index()].load;
+        let Backend { load, stats, .. } = &group.backends()[index.index()];
+        stats.for_worker(worker).sent.inc();
         let period = group.is_adaptive().then(|| {
-            let patience = group.norm.for_worker(worker).patience_micros();
+            let patience = group.norm().for_worker(worker).patience_micros();
             load.add_recent(worker, now_micros, patience)
         });
         AttemptProgress {
@@ -89,9 +89,9 @@ impl AttemptProgress {
             stage: ResponseStage::Sending,
             period,
             affects_trust: reason != SelectionReason::Sticky
-                && (group.is_adaptive() || !group.needs_key() && group.judges_backends()),
+                && (group.is_adaptive() || !group.needs_key() && group.judge().is_enabled()),
             is_sample: false,
-            is_strike: false,
+            is_miss: false,
         }
     }
 
@@ -106,21 +106,21 @@ impl AttemptProgress {
         if self.stage != ResponseStage::Sending {
             return;
         }
-        let now = group.history.advance(now_micros);
+        let now = group.history().advance(now_micros);
         self.stage = ResponseStage::Awaiting;
         self.sent = now;
         let class = self.profile.class;
-        let reputation = group.backends[index.index()].load.reputation();
-        if group.history.class(class).is_prompt() {
+        let reputation = group.backends()[index.index()].load.reputation();
+        if group.history().class(class).is_prompt() {
             reputation.expect_prompt_response(now);
         }
         let history = reputation.history_or_new();
         let progress = history.class(class);
-        self.is_sample = progress.sent(now) && group.history.class(class).begin_sample(now);
-        self.is_strike = unlikely(progress.is_behind(now))
-            && history.add_strike(self.profile, StrikeKind::Outstanding, now, now);
-        if self.is_strike {
-            group.history.request_review();
+        self.is_sample = progress.sent(now) && group.history().class(class).begin_sample(now);
+        self.is_miss = unlikely(progress.is_behind(now))
+            && history.add_miss(self.profile, MissKind::Outstanding, now, now);
+        if self.is_miss {
+            group.history().request_review();
         }
     }
 
@@ -134,16 +134,16 @@ impl AttemptProgress {
         }
         self.stage = ResponseStage::Sending;
         let class = self.profile.class;
-        let reputation = group.backends[index.index()].load.reputation();
+        let reputation = group.backends()[index.index()].load.reputation();
         reputation.withdraw_expectation(self.sent);
         let history = reputation.history_or_new();
         history.class(class).withdraw(self.sent);
-        if std::mem::take(&mut self.is_strike) {
-            history.withdraw_strike(class, self.sent);
+        if std::mem::take(&mut self.is_miss) {
+            history.withdraw_miss(class, self.sent);
         }
         if std::mem::take(&mut self.is_sample) {
             let now = MilliStamp::from_micros(now_micros);
-            group.history.class(class).withdraw_sample(self.sent, now);
+            group.history().class(class).withdraw_sample(self.sent, now);
         }
     }
 
@@ -157,16 +157,16 @@ impl AttemptProgress {
         micros: u64,
         now_micros: u64,
     ) {
-        let backend = &group.backends[index.index()];
+        let backend = &group.backends()[index.index()];
         self.observe_peak(group, backend, micros, now_micros);
-        let norm = group.norm.for_worker(self.worker);
+        let norm = group.norm().for_worker(self.worker);
         norm.count_response();
         if unlikely(outcome != Outcome::Served) {
             return self.failed(group, index, outcome, now_micros);
         }
-        let now = group.history.advance(now_micros);
-        let class = group.history.class(self.profile.class);
-        class.observe_time(micros, self.sent, now);
+        let now = group.history().advance(now_micros);
+        let class = group.history().class(self.profile.class);
+        class.observe_time(micros, now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);
 
@@ -183,7 +183,7 @@ impl AttemptProgress {
     /// Records that the backend is responsive, and returns whether it has responded in time.
     #[inline(always)]
     fn note_head(&mut self, group: &Group, backend: &Backend, now: MilliStamp) -> bool {
-        let class = group.history.class(self.profile.class);
+        let class = group.history().class(self.profile.class);
         let is_in_time = self.sent.age(now) < class.late_millis();
         if unlikely(self.is_sample) {
             let result = if is_in_time {
@@ -196,7 +196,11 @@ impl AttemptProgress {
         }
         let history = backend.load.reputation().history_or_new();
         history.class(self.profile.class).responded(is_in_time, now);
-        group.history.note_response(now);
+        if unlikely(!is_in_time) && class.is_prompt() {
+            history.flood.note_late_response(now);
+        }
+        self.note_served(history, Milestone::Head, now);
+        group.history().note_response(now);
         is_in_time
     }
 
@@ -210,12 +214,12 @@ impl AttemptProgress {
         outcome: Outcome,
         now_micros: u64,
     ) {
-        let backend = &group.backends[index.index()];
-        let now = group.history.advance(now_micros);
+        let backend = &group.backends()[index.index()];
+        let now = group.history().advance(now_micros);
         let stage = std::mem::replace(&mut self.stage, ResponseStage::Concluded);
-        let late = group.history.class(self.profile.class).late_millis();
+        let late = group.history().class(self.profile.class).late_millis();
         let has_left = matches!(outcome, Outcome::Abandoned | Outcome::Cancelled);
-        if has_left && self.is_strike && self.sent.age(now) >= late {
+        if has_left && self.is_miss && self.sent.age(now) >= late {
             let history = backend.load.reputation().history_or_new();
             history
                 .class(self.profile.class)
@@ -230,7 +234,7 @@ impl AttemptProgress {
             // its own, so that many streams that break together count only once.
             ResponseStage::Responding(observation) if self.sent.age(now) < late => {
                 if observation != Observation::Skipped {
-                    group.norm.for_worker(self.worker).amend(observation);
+                    group.norm().for_worker(self.worker).amend(observation);
                     backend.load.reputation().amend(now);
                 }
             }
@@ -238,20 +242,24 @@ impl AttemptProgress {
         }
         if outcome.is_unserved() {
             backend.load.reputation().note_failure(now);
-            backend.note_victim(self.profile.client);
+            backend.note_unserved(self.profile.client);
         }
         match (stage, outcome.is_unserved()) {
             (ResponseStage::Responding(_), true) => {
-                self.miss_end(group, backend, StrikeKind::Failed(Milestone::End), now);
+                self.miss_end(group, backend, MissKind::Failed(Milestone::End), now);
             }
             (ResponseStage::Responding(_), false) => {}
             (_, true) => self.miss_head(group, backend, outcome, now),
-            (_, false) => _ = self.note_head(group, backend, now),
+            (_, false) => {
+                self.note_head(group, backend, now);
+                let history = backend.load.reputation().history_or_new();
+                self.note_served(history, Milestone::End, now);
+            }
         }
     }
 
     fn miss_head(&self, group: &Group, backend: &Backend, outcome: Outcome, now: MilliStamp) {
-        let class = group.history.class(self.profile.class);
+        let class = group.history().class(self.profile.class);
         if self.is_sample {
             let result = if self.sent.age(now) < class.late_millis() {
                 SampleResult::Failed
@@ -264,19 +272,21 @@ impl AttemptProgress {
             class.note_abandoned(now);
         }
         let kind = match outcome {
-            // Ejection and checks deal with these, and notice sooner when the backend is back.
+            // These eject a backend by their number alone.
             Outcome::Failed(FailureKind::Connect) => None,
-            Outcome::Failed(FailureKind::ServerError) if group.outlier.consecutive_5xx == 0 => None,
-            Outcome::Abandoned | Outcome::Failed(FailureKind::Timeout) => Some(StrikeKind::GivenUp),
-            _ => Some(StrikeKind::Failed(Milestone::Head)),
+            Outcome::Failed(FailureKind::ServerError) if group.outlier().consecutive_5xx == 0 => {
+                None
+            }
+            Outcome::Abandoned | Outcome::Failed(FailureKind::Timeout) => Some(MissKind::GivenUp),
+            _ => Some(MissKind::Failed(Milestone::Head)),
         };
         let history = backend.load.reputation().history_or_new();
-        if self.is_strike {
-            history.settle_strike(self.profile.class, self.sent, kind);
+        if self.is_miss {
+            history.settle_miss(self.profile.class, self.sent, kind);
         } else if let Some(kind) = kind
-            && history.add_strike(self.profile, kind, self.sent, now)
+            && history.add_miss(self.profile, kind, self.sent, now)
         {
-            group.history.request_review();
+            group.history().request_review();
         }
     }
 
@@ -291,40 +301,40 @@ impl AttemptProgress {
         micros: u64,
         now_micros: u64,
     ) {
-        let backend = &group.backends[index.index()];
-        let now = group.history.advance(now_micros);
-        let class = group.history.class(self.profile.class);
+        let backend = &group.backends()[index.index()];
+        let now = group.history().advance(now_micros);
+        let class = group.history().class(self.profile.class);
         let history = backend.load.reputation().history_or_new();
         if matches!(self.stage, ResponseStage::Responding(_))
             && micros / 1000 >= class.late_millis().into()
             && class.was_served_since(Milestone::End, self.sent, now)
             && history.age(Milestone::End, Some(self.profile.class), now) > self.sent.age(now)
         {
-            backend.note_victim(self.profile.client);
-            self.miss_end(group, backend, StrikeKind::Stalled, now);
+            backend.note_unserved(self.profile.client);
+            self.miss_end(group, backend, MissKind::Stalled, now);
         }
     }
 
-    fn miss_end(&self, group: &Group, backend: &Backend, kind: StrikeKind, now: MilliStamp) {
+    fn miss_end(&self, group: &Group, backend: &Backend, kind: MissKind, now: MilliStamp) {
         let history = backend.load.reputation().history_or_new();
         // Like other misses, it shows what is normal only if the backend has worked until now.
         let completed_age = history.age(Milestone::End, Some(self.profile.class), now);
         if self.is_sample && completed_age <= history.broken_response_age(now) {
-            group.history.class(self.profile.class).retract_hit();
+            group.history().class(self.profile.class).retract_hit();
         }
         history.note_broken_response(now);
-        if group.outlier.consecutive_broken_responses > 0
-            && history.add_strike(self.profile, kind, now, now)
+        if group.outlier().consecutive_broken_responses > 0
+            && history.add_miss(self.profile, kind, now, now)
         {
-            group.history.request_review();
+            group.history().request_review();
         }
     }
 
     /// Records that a hedge has won against this attempt, which had taken `micros` by then.
     #[cold]
     pub fn overtaken(&self, group: &Group, index: BackendIndex, micros: u64, now_micros: u64) {
-        let backend = &group.backends[index.index()];
-        backend.note_victim(self.profile.client);
+        let backend = &group.backends()[index.index()];
+        backend.note_unserved(self.profile.client);
         self.observe_peak(group, backend, micros, now_micros);
         if group.is_adaptive() {
             let now = MilliStamp::from_micros(now_micros);
@@ -338,10 +348,10 @@ impl AttemptProgress {
         if !matches!(self.stage, ResponseStage::Responding(_)) {
             return;
         }
-        let now = group.history.advance(now_micros);
+        let now = group.history().advance(now_micros);
         self.note_end(group, index, now);
         if group.is_adaptive() {
-            let norm = group.norm.for_worker(self.worker);
+            let norm = group.norm().for_worker(self.worker);
             norm.observe_duration(micros, now);
         }
     }
@@ -355,26 +365,35 @@ impl AttemptProgress {
     #[inline(always)]
     fn note_end(&self, group: &Group, index: BackendIndex, now: MilliStamp) {
         let RequestProfile { class, client, .. } = self.profile;
-        let reputation = group.backends[index.index()].load.reputation();
-        reputation.history_or_new().class(class).completed(now);
+        let reputation = group.backends()[index.index()].load.reputation();
+        let history = reputation.history_or_new();
+        history.class(class).completed(now);
+        self.note_served(history, Milestone::End, now);
         group
-            .history
+            .history()
             .class(class)
             .served(Milestone::End, client, self.sent, now);
+    }
+
+    #[inline(always)]
+    fn note_served(&self, history: &BackendHistory, milestone: Milestone, now: MilliStamp) {
+        if unlikely(history.ejection.is_total()) {
+            history.ejection.note_served(milestone, self.sent, now);
+        }
     }
 
     /// Stops counting the attempt as load.
     #[inline(always)]
     pub fn end(&mut self, group: &Group, index: BackendIndex) {
         if let Some(period) = self.period.take() {
-            let load = &group.backends[index.index()].load;
+            let load = &group.backends()[index.index()].load;
             load.remove_recent(self.worker, period);
         }
     }
 
     #[inline(always)]
     fn observe_peak(&self, group: &Group, backend: &Backend, micros: u64, now_micros: u64) {
-        if group.policy.kind() == PolicyKind::PeakEwma {
+        if group.policy().kind() == PolicyKind::PeakEwma {
             backend.load.observe(self.worker, micros, now_micros);
         }
     }
@@ -400,9 +419,9 @@ impl AttemptProgress {
         } else {
             micros
         };
-        let norm = group.norm.for_worker(self.worker);
+        let norm = group.norm().for_worker(self.worker);
         let (deviation, observation) = norm.compare(backend.slot, is_error, micros);
-        let class = group.history.class(self.profile.class);
+        let class = group.history().class(self.profile.class);
         reputation.observe(
             deviation,
             micros.map_or(1.0, |micros| class.pace(micros)),
@@ -412,50 +431,28 @@ impl AttemptProgress {
     }
 }
 
-impl Group {
-    /// Returns whether a backend with this availability may be used, possibly only by panic mode.
-    #[inline]
-    #[must_use]
-    pub fn is_usable(&self, word: AvailabilityBits) -> bool {
-        word.is_up() || self.standing.is_panicking() && word.is_usable_in_panic()
-    }
+/// Records what happens at the backends of a group, and ejects those that fail.
+#[derive(Clone, Copy)]
+pub struct BackendJudge<'a> {
+    pub(crate) group: &'a Group,
+}
 
-    /// Returns whether the group has panic mode or `fail_open`.
-    #[must_use]
-    pub fn may_use_failing_backends(&self) -> bool {
-        self.outlier.panic_threshold > 0 || self.config.check.fail_open
-    }
-
-    /// Returns whether the policy places by a key.
-    #[inline]
-    #[must_use]
-    pub fn needs_key(&self) -> bool {
-        self.policy.kind().needs_key()
-    }
-
-    /// Returns the parameters of the adaptive policy, if the group has it.
-    #[must_use]
-    pub fn adaptive(&self) -> Option<Adaptive> {
-        self.is_adaptive().then(|| self.policy.settings().adaptive)
-    }
-
-    /// Returns whether the policy is adaptive.
-    #[inline]
-    pub(super) fn is_adaptive(&self) -> bool {
-        self.policy.kind() == PolicyKind::Adaptive
-    }
-
+impl BackendJudge<'_> {
     /// Reports whether the outcomes of requests may take traffic from a backend.
     #[inline]
-    pub(super) fn judges_backends(&self) -> bool {
-        self.outlier.max_ejection_percent > 0
+    pub(super) fn is_enabled(self) -> bool {
+        self.group.outlier().max_ejection_percent > 0
+    }
+
+    pub(super) fn may_wait_beside_idle_backends(self) -> bool {
+        self.group.policy().has_backups() || self.group.sessions().are_kept()
     }
 
     /// Records that a request has to wait, because no backend has room for it.
-    pub fn note_waiting(&self, now_micros: u64) {
+    pub fn note_waiting(self, now_micros: u64) {
         if self.may_wait_beside_idle_backends() {
-            self.history.advance(now_micros);
-            self.history.request_review();
+            self.group.history().advance(now_micros);
+            self.group.history().request_review();
         }
     }
 
@@ -463,7 +460,7 @@ impl Group {
     /// `backend`, or without one, for any backend to take it.
     #[must_use]
     pub fn is_overdue(
-        &self,
+        self,
         backend: Option<BackendIndex>,
         profile: RequestProfile,
         micros: u64,
@@ -471,37 +468,37 @@ impl Group {
     ) -> bool {
         let now = MilliStamp::from_micros(now_micros);
         let waited = u32::try_from(micros / 1000).unwrap_or(u32::MAX);
-        let class = self.history.class(profile.class);
+        let class = self.group.history().class(profile.class);
         let late = class.late_millis();
         let is_longer_than_usual = waited > class.usual_millis();
         let Some(backend) = backend else {
             return waited >= LATE_MILLIS_MIN
                 || waited >= CONNECT_MILLIS
                     && is_longer_than_usual
-                    && self.history.silence_millis(now) >= late;
+                    && self.group.history().silence_millis(now) >= late;
         };
-        let reputation = self.backends[backend.index()].load.reputation();
+        let reputation = self.group.backends()[backend.index()].load.reputation();
         let history = reputation.history_or_new();
         let progress = history.class(profile.class);
         // With short deadlines no single request is late, but the backend is.
         let is_stuck = is_longer_than_usual
             && progress.silence_millis(now) >= late
-            && progress.strike_count() as f32 * class.surprise().max(SURPRISE_MIN) >= STUCK;
+            && progress.miss_count() as f32 * class.surprise().max(SURPRISE_MIN) >= STUCK;
         if waited < late && !is_stuck {
             false
         } else if class.is_prompt() {
             // A request that similar ones have overtaken is a long poll among them.
             progress.prompt_response_age(now) > waited.saturating_sub(class.usual_millis())
         } else {
-            self.history.silence_millis(now) >= waited.max(late)
+            self.group.history().silence_millis(now) >= waited.max(late)
                 || progress.is_deserted(now)
-                || history.is_subject_to(Measure::Avoid, profile, now)
+                || history.is_subject_to(Measure::Divert, profile, now)
         }
     }
 
     /// Records the load a probed backend reports. Workers must not call it.
-    pub fn record_probe(&self, index: BackendIndex, load: ProbedLoad, now_micros: u64) {
-        let Some(backend) = self.backends.get(index.index()) else {
+    pub fn record_probe(self, index: BackendIndex, load: ProbedLoad, now_micros: u64) {
+        let Some(backend) = self.group.backends().get(index.index()) else {
             return;
         };
         let others = load.in_flight.saturating_sub(backend.load.in_flight());
@@ -509,7 +506,7 @@ impl Group {
         let reputation = backend.load.reputation();
         if let Some(micros) = load.latency_micros
             && reputation.unobserved_millis(MilliStamp::from_micros(now_micros)) >= SELDOM_MILLIS
-            && let Some(pace) = self.norm.busiest().relative_pace(micros)
+            && let Some(pace) = self.group.norm().busiest().relative_pace(micros)
         {
             reputation.observe_pace(pace, now_micros);
         }
@@ -517,15 +514,16 @@ impl Group {
 
     /// Records the requests in flight at a backend from other nodes, as those nodes report them.
     /// Workers must not call it.
-    pub fn record_remote_load(&self, index: BackendIndex, others: u32, now_micros: u64) {
+    pub fn record_remote_load(self, index: BackendIndex, others: u32, now_micros: u64) {
         self.record_others(index, others, false, now_micros);
     }
 
-    fn record_others(&self, index: BackendIndex, others: u32, probed: bool, now_micros: u64) {
-        if let Some(backend) = self.backends.get(index.index()) {
+    fn record_others(self, index: BackendIndex, others: u32, probed: bool, now_micros: u64) {
+        if let Some(backend) = self.group.backends().get(index.index()) {
             backend.load.others().set(others, now_micros);
             let own = backend.load.in_flight();
-            self.policy
+            self.group
+                .policy()
                 .record_load(index, own, others, probed, now_micros);
         }
     }

@@ -15,6 +15,7 @@
 use std::sync::{Arc, OnceLock};
 
 use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
+use super::ejection::Ejection;
 use super::history::BackendHistory;
 use super::norm::ResultDeviation;
 
@@ -36,9 +37,9 @@ const SLOWNESS_MAX: f32 = 0.7;
 /// One time counts as at most e^2, about seven, times longer or shorter than the usual one.
 pub(super) const DEVIATION_MAX: f32 = 2.0;
 
-/// Weight of one observation of a fully trusted backend. Observations of the others are rarer, and
-/// so weigh more, up to [`STEP_MAX`].
-const STEP: f32 = 1.0 / 32.0;
+/// Weight of one observation in an average. Those of a distrusted backend are rarer, and so weigh
+/// more, up to [`STEP_MAX`].
+pub(super) const STEP: f32 = 1.0 / 32.0;
 const STEP_MAX: f32 = 1.0 / 4.0;
 
 /// If the logarithms of a group's times have a greater variance than this, each weighs less in
@@ -132,19 +133,33 @@ impl Reputation {
         self.conclude(now);
     }
 
-    /// Restores full trust, and ends a suspension. Workers must not call it.
+    /// Restores full trust, and forgets all ejections. Workers must not call it.
     pub fn forget(&self) {
-        self.give_another_chance();
+        self.restore_trust();
         if let Some(history) = self.history() {
-            history.forget();
+            history.forget_misses();
+            history.ejection.reset();
+            history.flood.reset();
         }
     }
 
-    /// Restores full trust. If the backend is suspended, its next probe is due at once.
-    pub fn give_another_chance(&self) {
-        if let Some(history) = self.history() {
-            history.suspension.hasten_probe();
+    /// Returns `None` if the backend has had no request.
+    #[inline]
+    #[must_use]
+    pub fn ejection(&self) -> Option<&Ejection> {
+        Some(&self.history()?.ejection)
+    }
+
+    /// Sets whether another node has ejected the backend.
+    pub fn set_ejected_elsewhere(&self, is_ejected: bool) {
+        if is_ejected || self.history().is_some() {
+            self.history_or_new()
+                .ejection
+                .set_ejected_elsewhere(is_ejected);
         }
+    }
+
+    pub(super) fn restore_trust(&self) {
         for value in [&self.slowness, &self.log_pace, &self.evidence] {
             value.set(0.0);
         }
@@ -249,7 +264,7 @@ impl Reputation {
     }
 
     /// Reports whether such a request has become old, and no prompt response has come since. That
-    /// is too little for a suspension, but each of many nodes sees no more of a slow backend.
+    /// is too little for an ejection, but each of many nodes sees no more of a slow backend.
     #[inline]
     pub(crate) fn is_lagging(&self, patience_micros: u64, now_micros: u64) -> bool {
         let owed = self.owed.get();

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 
 use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 use super::history::Milestone;
+use super::trust::STEP;
 use crate::backends::availability::ClientMark;
 
 /// Number of classes in a group. URLs that have to share one are judged as their mixture.
@@ -26,9 +27,6 @@ const LATE_MILLIS_UNKNOWN: u32 = 1000;
 /// Minimum time between two samples of a class, which bounds the writes that workers share.
 const SAMPLE_INTERVAL_MILLIS: u32 = 10;
 
-/// Number of samples over which misses are averaged.
-const SAMPLES_MAX: f32 = 32.0;
-
 /// A class with at most this share of late samples is expected to be prompt, given enough samples.
 const PROMPT_SAMPLES_MIN: f32 = 5.0;
 const PROMPT_LATE_MAX: f32 = 0.25;
@@ -43,10 +41,10 @@ const MEMORY_MILLIS: f32 = 30_000.0;
 const FROZEN_MILLIS: u32 = 5000;
 
 /// A response that is quicker than this may come from a cache or a file, and need no worker.
-pub(crate) const WORK_MILLIS_MIN: u32 = 20;
+pub(super) const WORK_MILLIS_MIN: u32 = 20;
 
 /// A class that usually takes this long may consist of long polls.
-pub(crate) const POLL_MILLIS_MIN: u32 = 2000;
+const POLL_MILLIS_MIN: u32 = 2000;
 
 /// A class is mixed if at least this share of its responses need a worker, and as many do not.
 const MIXED_SHARE_MIN: f32 = 1.0 / 16.0;
@@ -83,10 +81,6 @@ impl ClassSet {
         self.0 == 0
     }
 
-    pub(crate) fn without(self, class: UrlClass) -> ClassSet {
-        ClassSet(self.0 & !(1 << class.index()))
-    }
-
     #[inline]
     pub(crate) fn contains(self, class: UrlClass) -> bool {
         self.0 >> class.index() & 1 == 1
@@ -94,6 +88,10 @@ impl ClassSet {
 
     pub(crate) fn with(self, class: UrlClass) -> ClassSet {
         ClassSet(self.0 | 1 << class.index())
+    }
+
+    pub(crate) fn without(self, class: UrlClass) -> ClassSet {
+        ClassSet(self.0 & !(1 << class.index()))
     }
 
     pub(crate) fn union(self, other: ClassSet) -> ClassSet {
@@ -148,8 +146,6 @@ pub(super) struct ClassHistory {
     /// their times multiplied by that share.
     work_share: AtomicF32,
     work_log: AtomicF32,
-    /// When the newest of their requests was sent.
-    worked: AtomicStamp,
     /// Number of responses in `usual`, up to [`FIRST_RESPONSES`].
     responses: AtomicU16,
     /// Decaying counts of the samples, of the misses among them, and of the late ones among those.
@@ -225,15 +221,6 @@ impl ClassHistory {
     pub(super) fn work_millis(&self) -> u32 {
         self.mixed_work_millis()
             .unwrap_or_else(|| self.usual_millis())
-    }
-
-    /// Reports whether a request that was sent at `earliest` or later has had a good response,
-    /// other than a cache hit.
-    pub(super) fn has_worked_since(&self, earliest: MilliStamp, now: MilliStamp) -> bool {
-        match self.mixed_work_millis() {
-            Some(_) => self.worked.age(now) <= earliest.age(now),
-            None => self.was_served_since(Milestone::Head, earliest, now),
-        }
     }
 
     /// Returns the time after which a response is late.
@@ -325,7 +312,7 @@ impl ClassHistory {
 
     #[cold]
     fn count_sample(&self, result: SampleResult) {
-        const KEPT: f32 = 1.0 - 1.0 / SAMPLES_MAX;
+        const KEPT: f32 = 1.0 - STEP;
         let samples = self.samples.get() * KEPT + 1.0;
         let misses = self.misses.get() * KEPT + f32::from(result != SampleResult::Hit);
         let late = self.late.get() * KEPT + f32::from(result == SampleResult::Late);
@@ -358,20 +345,17 @@ impl ClassHistory {
 
     /// Records the time to the head of a good response.
     #[inline]
-    pub(super) fn observe_time(&self, micros: u64, sent: MilliStamp, now: MilliStamp) {
+    pub(super) fn observe_time(&self, micros: u64, now: MilliStamp) {
         if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {
-            self.update_usual((micros as f32 / 1000.0).max(1.0), sent, now);
+            self.update_usual((micros as f32 / 1000.0).max(1.0), now);
         }
     }
 
     /// Only longer times are capped. So if a class has both quick requests and long polls, the
     /// usual time stays near that of the quick ones, and a hung backend is still noticed soon.
     #[cold]
-    fn update_usual(&self, millis: f32, sent: MilliStamp, now: MilliStamp) {
+    fn update_usual(&self, millis: f32, now: MilliStamp) {
         let is_work = millis >= WORK_MILLIS_MIN as f32;
-        if is_work && sent.age(now) < self.worked.age(now) {
-            self.worked.set(sent);
-        }
         let elapsed = self.usual_updated.age(now) as f32;
         self.usual_updated.set(now);
         let usual = match self.usual.get() {

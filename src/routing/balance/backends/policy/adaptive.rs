@@ -165,7 +165,7 @@ impl<'c> Scorer<'c> {
             choice,
             rule,
             now_micros,
-            patience_micros: choice.group.norm.patience_micros(state.worker()),
+            patience_micros: choice.group.norm().patience_micros(state.worker()),
             trust_needed: (state.random() >> 40) as u32 as f32 / (1 << 24) as f32,
             is_crowded: rule.outside.is_crowded(stamp(now_micros)),
         }

@@ -7,10 +7,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 use weir_base::id::{BackendIndex, BackendSlot};
-use weir_config::PolicyKind;
 
 use super::Choice;
-use crate::table::{Backend, Group};
+use super::GroupTiers;
+use crate::table::Backend;
 
 /// Which backend of a group may have connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,33 +63,30 @@ impl SharedFailoverState {
     }
 }
 
-impl Group {
-    #[inline]
-    #[must_use]
-    pub fn is_failover(&self) -> bool {
-        self.policy.kind() == PolicyKind::Failover
-    }
-
+impl<'a> GroupTiers<'a> {
     /// Returns the backends in the order in which they take over.
     #[must_use]
-    pub fn failover_order(&self) -> Vec<&Backend> {
-        let mut order = Vec::from_iter(&self.backends);
+    pub fn failover_order(self) -> Vec<&'a Backend> {
+        let mut order = Vec::from_iter(self.group.backends());
         order.sort_by_key(|backend| backend.tier);
         order
     }
 
     /// Returns the backend that `failover` uses, or is switching to.
     #[must_use]
-    pub fn active_backend(&self) -> Option<&Backend> {
-        let slot = self.standing.failover().get().backend()?;
-        self.backends.iter().find(|backend| backend.slot == slot)
+    pub fn active_backend(self) -> Option<&'a Backend> {
+        let slot = self.group.standing().failover().get().backend()?;
+        self.group
+            .backends()
+            .iter()
+            .find(|backend| backend.slot == slot)
     }
 
     /// Reports whether `failover` has chosen another backend or none, so this one must have no
     /// sessions.
     #[must_use]
-    pub fn is_inactive(&self, backend: &Backend) -> bool {
-        match self.standing.failover().get() {
+    pub fn is_inactive(self, backend: &Backend) -> bool {
+        match self.group.standing().failover().get() {
             FailoverState::Undecided => false,
             FailoverState::Switching(slot) | FailoverState::Active(slot) => slot != backend.slot,
             FailoverState::Paused(_) => true,
@@ -98,10 +95,12 @@ impl Group {
 
     /// Reports whether an inactive backend may have sessions, even one that has left the group.
     #[must_use]
-    pub fn has_sessions_to_close(&self) -> bool {
-        let mut backends = self.backends.iter();
-        matches!(self.standing.failover().get(), FailoverState::Switching(_))
-            || backends.any(|backend| self.is_inactive(backend) && backend.load.in_flight() > 0)
+    pub fn has_sessions_to_close(self) -> bool {
+        let mut backends = self.group.backends().iter();
+        matches!(
+            self.group.standing().failover().get(),
+            FailoverState::Switching(_)
+        ) || backends.any(|backend| self.is_inactive(backend) && backend.load.in_flight() > 0)
     }
 }
 
@@ -109,14 +108,14 @@ impl Group {
 #[inline(never)]
 pub(super) fn pick(choice: &Choice<'_>) -> Option<u32> {
     let group = choice.group;
-    let state = group.standing.failover().get();
-    let active = (0..).zip(&group.backends).find(|(_, backend)| {
+    let state = group.standing().failover().get();
+    let active = (0..).zip(group.backends()).find(|(_, backend)| {
         state == FailoverState::Active(backend.slot) && backend.is_in_rotation()
     });
     let Some((index, backend)) = active else {
         choice
             .full
-            .set(group.backends.iter().any(Backend::is_in_rotation));
+            .set(group.backends().iter().any(Backend::is_in_rotation));
         return None;
     };
     if choice.ask.rules_out(BackendIndex(index)) {

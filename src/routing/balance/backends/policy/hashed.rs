@@ -79,7 +79,7 @@ pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, places: &Places) 
         return first.or_else(|| places.placement.candidates(hash).find(may_be_chosen));
     };
     let bound = LoadBound {
-        load_total: u64::from(choice.group.load.in_flight()),
+        load_total: u64::from(choice.group.load().in_flight()),
         weight_total: places.weight_total,
         percent,
         floor: policy.settings.bounded_load_floor,

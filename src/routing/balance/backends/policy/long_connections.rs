@@ -17,11 +17,11 @@ pub(crate) fn pick_fewest(
     ask: &PickRequest<'_>,
 ) -> Option<BackendIndex> {
     let zone = group
-        .policy
+        .policy()
         .zones
         .as_ref()
         .and_then(|zones| zones.draw(state, ask));
-    let policy = zone.map_or(&group.policy, |(_, policy)| policy);
+    let policy = zone.map_or(group.policy(), |(_, policy)| policy);
     if ask.tried.is_full() || policy.ready.is_empty() {
         return None;
     }
@@ -33,7 +33,7 @@ pub(crate) fn pick_fewest(
         .map(|at| policy.ready[at as usize])
         .filter(|index| choice.is_eligible(*index))
         .min_by_key(|index| {
-            let held = group.backends[*index as usize].long_connections();
+            let held = group.backends()[*index as usize].long_connections();
             let load = policy.word(*index).scaled(held + 1) as f32 * choice.error_handicap(*index);
             // The bits of positive floats are ordered as the numbers are.
             (load / f32::from(policy.weight(*index))).to_bits()
@@ -44,12 +44,12 @@ pub(crate) fn pick_fewest(
 /// Returns the backend to which the hash of a key leads, if that would take a connection now.
 #[must_use]
 pub fn pick_by_key(group: &Group, key: u64, now_micros: u64) -> Option<BackendIndex> {
-    let Rule::Place(places) = &group.policy.rule else {
+    let Rule::Place(places) = &group.policy().rule else {
         return None;
     };
     let mut candidates = places.candidates(key).map(BackendIndex);
     let first = candidates.find(|index| {
-        let backend = &group.backends[index.index()];
+        let backend = &group.backends()[index.index()];
         !backend.tier.is_backup() && backend.is_in_rotation()
     })?;
     let ask = PickRequest {

@@ -8,7 +8,7 @@
 //!
 //! A backend is eligible if it passes these checks, in this order: it is ready, has a weight and
 //! was not tried or excluded; its agent does not request drain or maintenance; it is
-//! available and not ejected, unless its group is in panic mode; it is below its hard limits and
+//! available and not ejected, unless the pick may be a probe; it is below its hard limits and
 //! its reported capacity. Readiness and weight are known when the table is built. A policy that
 //! finds no eligible backend by its own rule checks all other backends, so an error means that none
 //! is eligible. A pick takes constant time while few backends are full or tried, and linear time
@@ -50,12 +50,12 @@ pub(super) use long_connections::pick_fewest;
 pub use prefix::{PrefixRating, prefix_ratings};
 pub use settings::PolicySettings;
 pub use state::PickState;
-pub use tier::Tier;
+pub use tier::{GroupTiers, Tier};
 use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::{Locality, PolicyKind};
 use weir_hashing::{HashAlgorithm, PlacementCache};
-pub use zones::{GroupRequestCount, ZoneId};
+pub use zones::{GroupRequestCount, ZoneId, ZoneRouting};
 
 use self::alias::{Alias, below};
 use self::hashed::Places;
@@ -83,7 +83,8 @@ pub struct PickRequest<'a> {
     pub text: Option<&'a MarkedText>,
     /// The backends that must not be chosen again.
     pub tried: &'a AttemptedBackends,
-    /// Further backends that must not be chosen, such as suspended ones.
+    /// Further backends that must not be chosen. If it is set, it also decides about ejected
+    /// backends, so that a request can be a probe.
     pub excluded: Option<Exclusion<'a>>,
     /// The time, on a clock that all workers share.
     pub now_micros: u64,
@@ -110,6 +111,11 @@ impl<'a> PickRequest<'a> {
     fn rules_out(&self, index: BackendIndex) -> bool {
         self.tried.contains(index)
             || unlikely(self.excluded).is_some_and(|excluded| excluded(index))
+    }
+
+    /// Reports whether a backend that is not ruled out may be used with this availability.
+    fn may_use(&self, word: AvailabilityBits) -> bool {
+        word.is_up() || self.excluded.is_some() && word.standing().available
     }
 }
 
@@ -333,6 +339,11 @@ impl Policy {
     fn weight(&self, index: u32) -> u16 {
         self.candidates[index as usize].weight
     }
+
+    #[must_use]
+    pub fn has_zones(&self) -> bool {
+        self.zones.is_some()
+    }
 }
 
 impl Rule {
@@ -414,15 +425,17 @@ pub fn sticky_pick(
     affinity: &Affinity,
     ask: &PickRequest<'_>,
 ) -> Option<BackendIndex> {
-    let (Some(Sticky::Source(placement)), Some(address)) = (&group.sticky, affinity.place) else {
+    let (Some(Sticky::Source(placement)), Some(address)) =
+        (&group.placement().sticky, affinity.place)
+    else {
         let is_allowed = |index| sticky_allowed(group, index, ask);
         let own = affinity.preferred.filter(|own| is_allowed(*own));
-        return own.or_else(|| group.session_substitute(affinity, is_allowed));
+        return own.or_else(|| group.sessions().substitute(affinity, is_allowed));
     };
     let mut slow = None;
     let order = placement.candidates(address).map(BackendIndex);
     for index in order.filter(|index| sticky_allowed(group, *index, ask)) {
-        let backend = &group.backends[index.index()];
+        let backend = &group.backends()[index.index()];
         let ramp = backend.standing.word().ramp();
         if ramp == RAMP_FULL || state::lot(address ^ backend.identity) < u64::from(ramp) {
             return Some(index);
@@ -434,16 +447,16 @@ pub fn sticky_pick(
 
 /// Returns whether a sticky client may use `backend`, now or after waiting for it.
 pub(super) fn sticky_allowed(group: &Group, backend: BackendIndex, ask: &PickRequest<'_>) -> bool {
-    group.backends.get(backend.index()).is_some_and(|found| {
-        group.reason_to_leave(found).is_none()
+    group.backends().get(backend.index()).is_some_and(|found| {
+        group.sessions().reason_to_leave(found).is_none()
+            && ask.may_use(found.standing.word())
             && !ask.rules_out(backend)
-            && (group.keeps_sessions() || !found.is_full(ask.has_idle))
+            && (group.sessions().are_kept() || !found.is_full(ask.has_idle))
     })
 }
 
-/// Chooses a backend. An ejected backend can be chosen in panic mode or while it has half-open
-/// permits; in the second case the caller takes a permit before it sends the exchange. If the group
-/// has no other backend, one that is leaving or has refused its last check can be chosen.
+/// Chooses a backend. If the group has no other, one that is leaving or has refused its last check
+/// can be chosen.
 ///
 /// # Errors
 /// If no backend is eligible, and whether limits are the reason.
@@ -453,12 +466,12 @@ pub fn pick(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Result<BackendIndex, NoPick> {
-    if let Some(zones) = unlikely(group.policy.zones.as_deref())
+    if let Some(zones) = unlikely(group.policy().zones.as_deref())
         && let Some(index) = zones.pick(group, state, ask)
     {
         return Ok(index);
     }
-    match pick_by(group, &group.policy, state, ask) {
+    match pick_by(group, group.policy(), state, ask) {
         Err(NoPick::Nobody) => pick_returning(group, state, ask),
         found => found,
     }
@@ -474,7 +487,7 @@ fn pick_returning(
     match pick_last_resort(group, state, ask) {
         Some(index) => Ok(index),
         // Another thread may have put a backend back into rotation since the policy looked.
-        None => pick_by(group, &group.policy, state, ask),
+        None => pick_by(group, group.policy(), state, ask),
     }
 }
 
@@ -486,7 +499,7 @@ fn pick_last_resort(
     state: &mut PickState,
     ask: &PickRequest<'_>,
 ) -> Option<BackendIndex> {
-    let backends = &group.backends;
+    let backends = group.backends();
     if ask.tried.is_full() || backends.iter().any(Backend::is_in_rotation) {
         return None;
     }
@@ -494,11 +507,11 @@ fn pick_last_resort(
     let mut order = around(start, backends.len() as u32)
         .map(|index| (BackendIndex(index), &backends[index as usize]))
         .filter(|(_, backend)| backend.weight > 0 && !group.is_failover());
-    // Panic mode and `fail_open` apply to all tables at once, so they begin only when it has left.
+    // `fail_open` applies to all tables at once, so it begins only when it has left.
     let leaving = order.clone().find(|(index, backend)| {
-        let may_stay = backend.withdrawal.leaving.is_set() && group.may_use_failing_backends();
+        let may_stay = backend.withdrawal.leaving.is_set() && group.config().check.fail_open;
         let word = backend.standing.word();
-        let is_ready = word.state() == BackendState::Ready && group.is_usable(word);
+        let is_ready = word.state() == BackendState::Ready && word.is_up();
         may_stay && is_ready && !ask.rules_out(*index)
     });
     let found = leaving.or_else(|| {
@@ -537,7 +550,7 @@ fn pick_backup(
     let backups = policy.backups.as_ref().ok_or(why)?;
     match why {
         NoPick::Nobody => pick_by(group, backups, state, ask),
-        NoPick::Full if group.overflows_to_backups() => {
+        NoPick::Full if group.tiers().overflows_to_backups() => {
             pick_by(group, backups, state, ask).or(Err(NoPick::Full))
         }
         NoPick::Full => Err(NoPick::Full),
@@ -642,15 +655,10 @@ impl<'c> Choice<'c> {
     /// or is not simply healthy.
     #[inline(never)]
     fn is_eligible_still(&self, index: u32) -> bool {
-        let backend = &self.group.backends[index as usize];
+        let backend = &self.group.backends()[index as usize];
         let is_leaving = backend.withdrawal.leaving.is_set();
         let word = self.policy.word(index);
-        if is_leaving || word.state() != BackendState::Ready {
-            return false;
-        }
-        let is_usable = self.group.is_usable(word)
-            || (word.standing().available && backend.standing.has_half_open_permits());
-        if !is_usable {
+        if is_leaving || word.state() != BackendState::Ready || !self.ask.may_use(word) {
             return false;
         }
         if backend.is_full(self.ask.has_idle) && !key_waits_for(self.group, self.ask.key, backend) {

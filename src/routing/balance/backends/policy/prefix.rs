@@ -103,18 +103,18 @@ impl PrefixRating {
 /// Returns the rating of each backend of a group; none if the group does not use prefixes.
 #[must_use]
 pub fn prefix_ratings(group: &Group, text: &MarkedText) -> Vec<PrefixRating> {
-    let Some(prefixes) = &group.prefixes else {
+    let Some(prefixes) = &group.placement().prefixes else {
         return Vec::new();
     };
     let matches = prefixes.matches(text);
-    (0..group.backends.len() as u32)
-        .map(|index| PrefixRating::new(&group.policy, prefixes, &matches, index))
+    (0..group.backends().len() as u32)
+        .map(|index| PrefixRating::new(group.policy(), prefixes, &matches, index))
         .collect()
 }
 
 #[inline(never)]
 pub(super) fn pick(choice: &Choice<'_>, state: &mut PickState, rule: &PrefixRule) -> Option<u32> {
-    if let (Some(text), Some(prefixes)) = (choice.ask.text, &choice.group.prefixes)
+    if let (Some(text), Some(prefixes)) = (choice.ask.text, &choice.group.placement().prefixes)
         && let Some(index) = pick_for_text(choice, state, rule, prefixes, text)
     {
         return Some(index);

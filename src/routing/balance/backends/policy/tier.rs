@@ -28,30 +28,36 @@ impl Tier {
     }
 }
 
-impl Group {
+/// The order in which the backends of a group take over from each other.
+#[derive(Clone, Copy)]
+pub struct GroupTiers<'a> {
+    pub(crate) group: &'a Group,
+}
+
+impl<'a> GroupTiers<'a> {
     /// Reports whether the next tier takes the requests for which a tier has no room.
-    pub(crate) fn overflows_to_backups(&self) -> bool {
-        self.config.backup_when == BackupWhen::Full
+    pub(crate) fn overflows_to_backups(self) -> bool {
+        self.group.config().backup_when == BackupWhen::Full
     }
 
     /// Reports whether a backend must get no traffic, because one of an earlier tier works.
     #[inline]
-    pub(crate) fn is_standing_by(&self, backend: &Backend) -> bool {
+    pub(crate) fn is_standing_by(self, backend: &Backend) -> bool {
         backend.tier.is_backup()
             && !self.overflows_to_backups()
-            && self.backends.iter().any(|other| {
-                other.tier < backend.tier && other.is_in_rotation() && !other.is_suspended()
+            && self.group.backends().iter().any(|other| {
+                other.tier < backend.tier && other.is_in_rotation() && !other.is_ejected()
             })
     }
 
     /// Returns the backends that get new requests, or would if any were in rotation.
-    pub(crate) fn backends_in_use(&self) -> impl Iterator<Item = &Backend> {
-        let rank = |backend: &Backend| {
+    pub(crate) fn backends_in_use(self) -> impl Iterator<Item = &'a Backend> {
+        let rank = move |backend: &Backend| {
             let tier = (!self.overflows_to_backups()).then_some(backend.tier);
             (self.is_inactive(backend), !backend.is_in_rotation(), tier)
         };
-        let best = self.backends.iter().map(rank).min();
-        let backends = self.backends.iter();
+        let best = self.group.backends().iter().map(rank).min();
+        let backends = self.group.backends().iter();
         backends.filter(move |backend| Some(rank(backend)) == best)
     }
 }

@@ -65,14 +65,14 @@ impl GroupRequestCount {
     #[must_use]
     pub fn new(group: &Group) -> GroupRequestCount {
         GroupRequestCount {
-            results: group.standing.results(),
+            results: group.standing().results(),
             count: 0.0,
         }
     }
 
     /// Adds the requests of the time that has `passed` since the last call.
     pub fn update(&mut self, group: &Group, passed: Duration) {
-        let before = std::mem::replace(&mut self.results, group.standing.results());
+        let before = std::mem::replace(&mut self.results, group.standing().results());
         let new = self.results.since(before);
         self.count *= (-passed.div_duration_f64(MEMORY)).exp();
         self.count += f64::from(new.well) + f64::from(new.failed);
@@ -171,9 +171,10 @@ impl GroupZones {
         let in_zone = drawn.and_then(|(zone, policy)| {
             let state = if zone == own { state } else { &mut elsewhere };
             let index = pick_among(group, policy, state, ask).ok()?;
-            (!group.avoids(index.0) && !self.zones[zone].has_surge(index.0)).then_some(index)
+            (!group.zones().avoids(index.0) && !self.zones[zone].has_surge(index.0))
+                .then_some(index)
         });
-        in_zone.or_else(|| pick_among(group, &group.policy, &mut elsewhere, ask).ok())
+        in_zone.or_else(|| pick_among(group, group.policy(), &mut elsewhere, ask).ok())
     }
 }
 
@@ -210,8 +211,8 @@ impl ZonePolicy {
         let mut total = 0.0;
         let mut log_paces = 0.0;
         for &index in &self.policy.ready {
-            let backend = &group.backends[index as usize];
-            if backend.is_in_rotation() && !backend.is_suspended() && !group.avoids(index) {
+            let backend = &group.backends()[index as usize];
+            if backend.is_in_rotation() && !backend.is_ejected() && !group.zones().avoids(index) {
                 let ramp = f64::from(backend.standing.word().ramp()) / f64::from(RAMP_FULL);
                 let weight = f64::from(backend.weight) * ramp;
                 total += weight;
@@ -226,26 +227,27 @@ impl ZonePolicy {
     }
 }
 
-impl Group {
-    #[must_use]
-    pub fn has_zones(&self) -> bool {
-        self.policy.zones.is_some()
-    }
+/// The division of a group's requests among its zones.
+#[derive(Clone, Copy)]
+pub struct ZoneRouting<'a> {
+    pub(crate) group: &'a Group,
+}
 
+impl<'a> ZoneRouting<'a> {
     /// Reports whether the policy would pass over a backend if it could choose among all zones.
-    fn avoids(&self, index: u32) -> bool {
-        let reputation = self.policy.reputation(index);
-        self.policy.ranks_by_load() && reputation.is_evidently_failing()
-            || self.adaptive().is_some() && reputation.is_evidently_slow()
+    fn avoids(self, index: u32) -> bool {
+        let reputation = self.group.policy().reputation(index);
+        self.group.policy().ranks_by_load() && reputation.is_evidently_failing()
+            || self.group.adaptive().is_some() && reputation.is_evidently_slow()
     }
 
     /// Sets the shares of the zones for a node in the zone `own`. `requests` are the recent ones of
     /// all nodes, by their zones; without any, all zones are assumed to have as many.
-    pub fn divide_among_zones(&self, own: ZoneId, requests: &BTreeMap<ZoneId, u64>) {
+    pub fn divide(self, own: ZoneId, requests: &BTreeMap<ZoneId, u64>) {
         let Some(GroupZones {
             zones,
             own: own_index,
-        }) = self.policy.zones.as_deref()
+        }) = self.group.policy().zones.as_deref()
         else {
             return;
         };
@@ -259,7 +261,7 @@ impl Group {
             *traffic.entry(*zone).or_default() += *count as f64;
         }
         let all_traffic: f64 = traffic.values().sum();
-        let capacities = self.zone_capacities(zones);
+        let capacities = self.capacities(zones);
         let position = zones.iter().position(|zone| zone.id() == Some(own));
         let kept = position.map_or(0.0, |at| {
             (LOAD_MAX * capacities[at] * all_traffic / traffic[&own]).min(1.0)
@@ -283,14 +285,14 @@ impl Group {
     }
 
     /// Returns each zone's share of the capacity.
-    fn zone_capacities(&self, zones: &[ZonePolicy]) -> Vec<f64> {
-        let measured = Vec::from_iter(zones.iter().map(|zone| zone.weight_and_pace(self)));
+    fn capacities(self, zones: &[ZonePolicy]) -> Vec<f64> {
+        let measured = Vec::from_iter(zones.iter().map(|zone| zone.weight_and_pace(self.group)));
         let fastest = measured
             .iter()
             .map(|(_, pace)| *pace)
             .fold(f64::INFINITY, f64::min);
         let weights = measured.iter().map(|&(weight, pace)| {
-            if self.adaptive().is_some() && pace > SLOW_FROM * fastest {
+            if self.group.adaptive().is_some() && pace > SLOW_FROM * fastest {
                 weight * (SLOW_FROM * fastest / pace).powi(4)
             } else {
                 weight
@@ -301,8 +303,9 @@ impl Group {
     }
 
     /// Returns the zones to which this node directs requests, each with its share of them.
-    pub fn zone_shares(&self) -> impl Iterator<Item = (Option<&str>, f64)> {
-        self.policy
+    pub fn shares(self) -> impl Iterator<Item = (Option<&'a str>, f64)> {
+        self.group
+            .policy()
             .zones
             .iter()
             .flat_map(|zones| &zones.zones)

@@ -70,7 +70,11 @@ impl PrefixSharing {
     /// Continues with the groups of a new table.
     pub fn adopt(&mut self, table: &Table) {
         let groups = table.whole_groups();
-        self.adopt_groups(groups.filter_map(|group| group.prefixes.clone()).collect());
+        self.adopt_groups(
+            groups
+                .filter_map(|group| group.placement().prefixes.clone())
+                .collect(),
+        );
     }
 
     pub(super) fn adopt_groups(&mut self, groups: Vec<Arc<GroupPrefixes>>) {

@@ -26,9 +26,9 @@ fn config() -> GroupConfig {
 fn group(backends: usize) -> Group {
     let mut group = changed(PolicyKind::Prefix, &vec![1; backends], |_, _| {});
     let state = Arc::new(PrefixState::new(WORKERS));
-    group.prefixes = Some(Arc::new(GroupPrefixes::new(
+    group.parts_mut().placement.prefixes = Some(Arc::new(GroupPrefixes::new(
         &config(),
-        &group.backends,
+        group.backends(),
         state,
         1,
     )));
@@ -36,7 +36,7 @@ fn group(backends: usize) -> Group {
 }
 
 fn prefixes(group: &Group) -> &Arc<GroupPrefixes> {
-    group.prefixes.as_ref().unwrap()
+    group.placement().prefixes.as_ref().unwrap()
 }
 
 fn text(topic: u8, bytes: usize) -> Arc<MarkedText> {
@@ -95,21 +95,21 @@ fn neither_rejected_requests_nor_one_huge_request_make_a_backend_forget() {
 
 #[test]
 fn backend_that_was_down_or_removed_has_forgotten() {
-    let group = group(3);
+    let mut group = group(3);
     let text = text(1, 1024);
     for backend in 0..3 {
         serve(prefixes(&group), backend, &text, 200);
     }
     for available in [false, true] {
-        group.backends[1].standing.set(Availability {
+        group.backends()[1].standing.set(Availability {
             available,
             ..Availability::default()
         });
     }
     let state = Arc::clone(&prefixes(&group).state);
-    let fewer = GroupPrefixes::new(&config(), &group.backends[..2], Arc::clone(&state), 1);
-    drop(group.prefixes);
-    let again = GroupPrefixes::new(&config(), &group.backends, state, 1);
+    let fewer = GroupPrefixes::new(&config(), &group.backends()[..2], Arc::clone(&state), 1);
+    group.parts_mut().placement.prefixes = None;
+    let again = GroupPrefixes::new(&config(), group.backends(), state, 1);
     drop(fewer);
     assert_eq!(
         [0, 1, 2].map(|backend| cached(&again, backend, &text)),
@@ -138,7 +138,7 @@ fn large_group_finds_the_backend_with_the_text_unless_it_is_too_busy() {
     let mut state = PickState::default();
     serve(prefixes(&group), 77, &text(1, 8192), 200);
     assert!((0..20).all(|_| choose(&group, &mut state, &text(1, 9000)) == 77));
-    group.backends[77].load.set(WORKER, 30);
+    group.backends()[77].load.set(WORKER, 30);
     assert_ne!(choose(&group, &mut state, &text(1, 9000)), 77);
 }
 
@@ -163,9 +163,9 @@ fn idle_backends_get_a_shared_prefix_but_not_a_conversation() {
         backend
     };
     assert!((0..40).all(|_| next() == 0));
-    group.backends[0].load.set(WORKER, 1);
+    group.backends()[0].load.set(WORKER, 1);
     assert_eq!(next(), 1);
-    group.backends[0].load.set(WORKER, 0);
+    group.backends()[0].load.set(WORKER, 0);
     assert_eq!([next(), next(), next(), next()], [2, 3, 0, 1]);
 }
 

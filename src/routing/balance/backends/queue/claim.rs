@@ -179,8 +179,7 @@ impl KeyIndex {
     }
 
     pub(super) fn is_in(self, classes: ClassSet) -> bool {
-        let class = self.index().checked_sub(KEYS);
-        class.is_some_and(|class| class < CLASSES && classes.to_bits() >> class & 1 == 1)
+        classes.iter().any(|class| self == class.into())
     }
 
     pub(crate) fn index(self) -> usize {

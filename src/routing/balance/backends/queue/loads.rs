@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 
 use super::claim::{COUNTERS, Claim, KeyIndex};
-use crate::backends::judgement::ClassSet;
 
 /// The lower half of a counter has the requests in flight. The upper half has those that began
 /// since [`KeyLoads::take_usage`].
@@ -60,12 +59,6 @@ impl KeyLoads {
 
     pub(super) fn usage(&self, key: KeyIndex) -> IntervalLoad {
         IntervalLoad::from(self.counter(key).load(SeqCst))
-    }
-
-    /// Returns the usage of several URL classes together.
-    pub(super) fn joint_usage(&self, classes: ClassSet) -> IntervalLoad {
-        let counters = classes.iter().map(|class| self.counter(class.into()));
-        IntervalLoad::from(counters.map(|counter| counter.load(SeqCst)).sum::<u64>())
     }
 
     /// Returns the usage of a key, and begins the next interval.

@@ -233,9 +233,7 @@ impl<H> QueueScheduler<H> {
     /// Adds a ticket. Its subqueue uses `order` from now on.
     pub(crate) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
         self.steps += 1;
-        // The oldest requests of a slow class may all be long polls, whose clients wait longest.
-        let is_slow = order == QueueOrder::Auto && self.caps.is_slow(entry.claim.url());
-        let turn = if is_slow || self.is_newest_key_first(order) {
+        let turn = if self.is_newest_key_first(order) {
             Turn::Newest(Reverse(self.steps))
         } else {
             Turn::Since {
@@ -325,7 +323,6 @@ impl<H> QueueScheduler<H> {
         self.free = self.free.map(|units| units.saturating_sub(1));
 
         self.last_url = Some(claim.url());
-        self.caps.count_served(claim.url());
         let priority = claim.priority() as usize;
         for lead in &mut self.lead[..priority] {
             *lead = lead.saturating_sub(PLACES_BEFORE_LOWER);
@@ -421,8 +418,13 @@ impl<H> QueueScheduler<H> {
         }
     }
 
-    /// Adjusts the caps. Only the highest priority that waits can get others capped.
-    pub(crate) fn review_caps(&mut self, scarcity: Scarcity, now_micros: u64) {
+    /// Adjusts the caps, or removes them if there is no `scarcity`. Only the highest priority that
+    /// waits can get others capped.
+    pub(crate) fn review_caps(&mut self, scarcity: Option<Scarcity>, now_micros: u64) {
+        let Some(scarcity) = scarcity else {
+            self.caps = Caps::default();
+            return;
+        };
         let priority = (0..PRIORITIES)
             .find(|priority| self.longest(*priority).is_some())
             .unwrap_or(0);
@@ -489,9 +491,7 @@ impl<H> QueueScheduler<H> {
         wakeable
             .filter_map(|(id, subqueue)| {
                 let next = subqueue.waiting[priority].next(
-                    |url| {
-                        self.caps.url_load(url, &self.loads) + u32::from(self.last_url == Some(url))
-                    },
+                    |url| self.loads.get(url) + u32::from(self.last_url == Some(url)),
                     |key| self.caps.is_reached(key, &self.loads),
                     |key| self.is_newest_first(subqueue.order, key),
                 );

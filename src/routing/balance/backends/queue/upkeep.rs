@@ -13,6 +13,7 @@ use super::caps::Scarcity;
 use super::{InFlightGuard, WaitQueue};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::auto_limit::AutoLimit;
+use crate::backends::judgement::ClassSet;
 use crate::table::Group;
 
 const INTERVAL_MICROS: u64 = 50_000;
@@ -33,11 +34,11 @@ pub struct LimitUpkeep {
 }
 
 struct ContendedGroup {
-    name: Arc<str>,
     queue: WaitQueue,
-    limit: Option<Arc<AutoLimit>>,
+    limit: Arc<AutoLimit>,
     scarcity: Scarcity,
-    avoids_backlogs: bool,
+    /// True if the adaptive limit was proved at the last review.
+    is_limiting: bool,
     /// True if a request has had to wait since the last review, and has updated `scarcity`.
     is_current: bool,
 }
@@ -45,19 +46,22 @@ struct ContendedGroup {
 impl LimitUpkeep {
     /// Looks after a group until its queue and its adaptive limit are at rest.
     pub fn watch(&mut self, group: &Group) {
-        let scarcity = match self.groups.get(&group.slot) {
+        let known = self.groups.get(&group.slot());
+        let scarcity = match known {
             Some(known) if known.is_current => known.scarcity,
-            _ => find_scarcity(group),
+            _ => find_scarcity(
+                group,
+                known.map_or(ClassSet::ALL, |known| known.scarcity.exempt),
+            ),
         };
         let contended = ContendedGroup {
             scarcity,
-            avoids_backlogs: group.avoids_backlogs(),
+            is_limiting: known.is_some_and(|known| known.is_limiting),
             is_current: true,
-            name: Arc::clone(&group.name),
-            queue: group.queue.waiting.clone(),
-            limit: group.auto_limit.clone(),
+            queue: group.queue().waiting.clone(),
+            limit: Arc::clone(group.auto_limit()),
         };
-        self.groups.insert(group.slot, contended);
+        self.groups.insert(group.slot(), contended);
     }
 
     /// Keeps the places of work whose backend will not report its end, for its usual duration.
@@ -116,39 +120,56 @@ impl ContendedGroup {
     /// Returns whether the group needs further reviews.
     fn review(&mut self, now_micros: u64) -> bool {
         self.is_current = false;
-        let limit = self.limit.as_deref();
-        if let Some(limit) = limit {
-            limit.advance(now_micros);
-            limit.log_start(&self.name, now_micros);
-        }
-        let throttled = limit.map(AutoLimit::limited_classes).unwrap_or_default();
-        let verdicts = limit.and_then(|limit| limit.verdicts(self.avoids_backlogs));
-        let verdicts = verdicts.unwrap_or_default();
-        self.queue.review_caps(
-            Scarcity {
-                throttled,
-                verdicts,
-                ..self.scarcity
-            },
-            now_micros,
-        );
-        self.queue.is_contended() || !throttled.is_empty()
+        let suspects = self.limit.run_timers(now_micros);
+        let was_limiting = std::mem::replace(&mut self.is_limiting, suspects.is_some());
+        let has_fixed_limit = self.scarcity.places > 0;
+        let scarcity = match suspects {
+            // Under the adaptive limit, a URL class has a cap only while it is a suspect.
+            Some(suspects) if !has_fixed_limit => {
+                let costly = suspects.costly;
+                let suspects = suspects.late.union(costly);
+                let others = ClassSet::ALL
+                    .iter()
+                    .filter(|class| !suspects.contains(*class));
+                let exempt = self.scarcity.exempt.union(others.collect());
+                Some(Scarcity {
+                    exempt,
+                    costly,
+                    ..self.scarcity
+                })
+            }
+            // Those caps begin with its proof, and end with it.
+            None if !has_fixed_limit
+                && (was_limiting || !self.limit.limited_classes().is_empty()) =>
+            {
+                None
+            }
+            Some(_) | None => Some(self.scarcity),
+        };
+        self.queue.review_caps(scarcity, now_micros);
+        self.queue.is_contended()
     }
 }
 
-fn find_scarcity(group: &Group) -> Scarcity {
+/// Only classes that were `exempt` can stay so, because a class that hangs soon looks like polls.
+fn find_scarcity(group: &Group, exempt: ClassSet) -> Scarcity {
     let mut scarcity = Scarcity::default();
-    if group.queue.fairness.is_limited() {
+    if group.queue().fairness.is_limited() {
         let mut with_room = 0;
-        for backend in &group.backends {
-            if !backend.is_in_rotation() || backend.is_suspended() {
+        for backend in group.backends() {
+            if !backend.is_in_rotation() || backend.is_ejected() {
                 scarcity.stranded += backend.load.in_flight();
             } else if !backend.is_full(&|_| true) {
                 with_room += 1;
             }
         }
         scarcity.places = group.requests_limit().unwrap_or(u32::MAX);
-        scarcity.is_local = group.keeps_sessions() && 2 * with_room >= group.backends.len();
+        scarcity.is_local = group.sessions().are_kept() && 2 * with_room >= group.backends().len();
+    } else if !group.throttled_classes().is_empty() {
+        scarcity.exempt = exempt
+            .iter()
+            .filter(|class| !group.history().is_prompt(*class))
+            .collect();
     }
     scarcity
 }

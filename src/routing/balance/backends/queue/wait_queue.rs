@@ -172,7 +172,7 @@ impl WaitQueue {
         self.has_caps() && self.lock().is_starving()
     }
 
-    pub(super) fn review_caps(&self, scarcity: Scarcity, now_micros: u64) {
+    pub(super) fn review_caps(&self, scarcity: Option<Scarcity>, now_micros: u64) {
         if self.is_contended() {
             self.change(|scheduler| {
                 scheduler.review_caps(scarcity, now_micros);
@@ -271,9 +271,15 @@ impl WaitQueue {
     /// Offers a unit of capacity to the requests that can use `backend`.
     #[inline]
     pub fn release_at(&self, capacity: FreedCapacity, backend: BackendSlot) {
+        self.release_many_at(capacity, 1, backend);
+    }
+
+    /// Offers several units of capacity to the requests that can use `backend`.
+    #[inline]
+    pub fn release_many_at(&self, capacity: FreedCapacity, units: u32, backend: BackendSlot) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.change(|scheduler| scheduler.release(capacity, 1, Some(backend)));
+            self.change(|scheduler| scheduler.release(capacity, units, Some(backend)));
         }
     }
 

@@ -21,7 +21,7 @@ use weir_base::id::BackendIndex;
 use weir_config::{Secret, SessionField};
 use weir_hashing::hash_key;
 
-use super::{SEED, Sticky};
+use super::SEED;
 use crate::backends::attempt::Affinity;
 use crate::route::shard::key::{RequestView, split_at_equals};
 use crate::rules::head::{FieldEdit, HeadText};
@@ -67,18 +67,6 @@ enum IdCarrier {
     Cookie(Arc<str>),
 }
 
-impl Group {
-    /// Returns the marks of the backends, if the application names its sessions.
-    #[inline]
-    #[must_use]
-    pub fn session_marks(&self) -> Option<&SessionMarks> {
-        match &self.sticky {
-            Some(Sticky::Session(marks)) => Some(marks),
-            _ => None,
-        }
-    }
-}
-
 /// One group for each way of marking session ids, up to a limit.
 #[derive(Clone, Default)]
 pub struct SessionGroups(Vec<Arc<Group>>);
@@ -89,7 +77,7 @@ impl SessionGroups {
         let is_new = self
             .0
             .iter()
-            .all(|other| other.config.sticky != group.config.sticky);
+            .all(|other| other.config().sticky != group.config().sticky);
         if is_new && self.0.len() < SESSION_GROUPS_MAX {
             self.0.push(Arc::clone(group));
         }
@@ -107,7 +95,7 @@ impl SessionGroups {
             .0
             .iter()
             .map(Arc::as_ref)
-            .filter(|other| own.is_none_or(|own| own.config.sticky != other.config.sticky));
+            .filter(|other| own.is_none_or(|own| own.config().sticky != other.config().sticky));
         own.into_iter()
             .chain(others)
             .filter_map(Group::session_marks)

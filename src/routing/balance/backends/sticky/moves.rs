@@ -24,10 +24,10 @@ const REASONS: usize = SessionMove::VARIANTS.len();
 pub enum SessionMove {
     Backup,
     Down,
+    Ejected,
     Gone,
     Operator,
     SpillOver,
-    Suspended,
 }
 
 impl SessionMove {
@@ -37,21 +37,28 @@ impl SessionMove {
         match self {
             SessionMove::Backup => "their backup is no longer needed",
             SessionMove::Down => "their backend is down",
+            SessionMove::Ejected => "their backend is ejected",
             SessionMove::Gone => "their backend has left the group",
             SessionMove::Operator => "their backend was drained or is in maintenance",
             SessionMove::SpillOver => "their backend was full (sticky.spill_over)",
-            SessionMove::Suspended => "their backend does not serve them",
         }
     }
 }
 
-impl Group {
+/// The rules by which the sessions of a group stay at their backends or leave them.
+#[derive(Clone, Copy)]
+pub struct StickySessions<'a> {
+    pub(crate) group: &'a Group,
+}
+
+impl StickySessions<'_> {
     /// Reports whether sticky clients wait for their backend, and are retried there.
     #[inline]
-    pub(crate) fn keeps_sessions(&self) -> bool {
-        self.sticky.is_some()
+    pub(crate) fn are_kept(self) -> bool {
+        self.group.placement().sticky.is_some()
             && !self
-                .config
+                .group
+                .config()
                 .sticky
                 .as_ref()
                 .is_some_and(|sticky| sticky.spill_over)
@@ -61,10 +68,10 @@ impl Group {
     /// A hashing policy has such an order itself.
     #[inline]
     #[must_use]
-    pub fn has_substitutes(&self, affinity: &Affinity) -> bool {
-        match &self.sticky {
+    pub fn has_substitutes(self, affinity: &Affinity) -> bool {
+        match &self.group.placement().sticky {
             Some(Sticky::Source(_)) => affinity.preferred.is_some(),
-            Some(Sticky::Session(_)) => affinity.place.is_some() && !self.needs_key(),
+            Some(Sticky::Session(_)) => affinity.place.is_some() && !self.group.needs_key(),
             Some(Sticky::Cookie(_)) | None => false,
         }
     }
@@ -72,19 +79,19 @@ impl Group {
     /// Reports whether the session of a request chooses its backend, instead of the policy.
     #[inline]
     #[must_use]
-    pub fn follows_session(&self, affinity: &Affinity) -> bool {
+    pub fn is_followed(self, affinity: &Affinity) -> bool {
         affinity.preferred.is_some() || self.has_substitutes(affinity)
     }
 
     /// Returns the first allowed substitute for a marked session, by weighted rendezvous hashing.
     /// Few requests need one, so there is no table.
     #[cold]
-    pub(crate) fn session_substitute(
-        &self,
+    pub(crate) fn substitute(
+        self,
         affinity: &Affinity,
         is_allowed: impl Fn(BackendIndex) -> bool,
     ) -> Option<BackendIndex> {
-        let marks = self.session_marks()?;
+        let marks = self.group.session_marks()?;
         if !self.has_substitutes(affinity) {
             return None;
         }
@@ -95,7 +102,7 @@ impl Group {
         };
         (0..)
             .map(BackendIndex)
-            .zip(&self.backends)
+            .zip(self.group.backends())
             .filter(|(index, backend)| accepts(backend) && is_allowed(*index))
             .min_by_key(|(_, backend)| {
                 let draw =
@@ -107,18 +114,22 @@ impl Group {
             .map(|(index, _)| index)
     }
 
-    /// Returns why all sessions must leave a backend, if they must.
+    /// Returns why all sessions must leave a backend, if they must for another reason than its
+    /// ejection.
     #[inline]
-    pub(crate) fn reason_to_leave(&self, backend: &Backend) -> Option<SessionMove> {
+    pub(crate) fn reason_to_leave(self, backend: &Backend) -> Option<SessionMove> {
         let is_leaving =
             backend.withdrawal.state == BackendState::Maint && backend.withdrawal.leaving.is_set();
         let word = backend.standing.word();
         if is_leaving || word.state() == BackendState::Maint || word.is_drain_over() {
             Some(SessionMove::Operator)
-        } else if !self.is_usable(word) {
+        } else if !word.standing().available {
             Some(SessionMove::Down)
         } else {
-            self.is_standing_by(backend).then_some(SessionMove::Backup)
+            self.group
+                .tiers()
+                .is_standing_by(backend)
+                .then_some(SessionMove::Backup)
         }
     }
 
@@ -126,30 +137,29 @@ impl Group {
     /// `None` if that was a detour.
     #[cold]
     #[must_use]
-    pub fn reason_to_move(
-        &self,
-        own: BackendIndex,
-        profile: RequestProfile,
-    ) -> Option<SessionMove> {
-        let backend = &self.backends[own.index()];
+    pub fn reason_to_move(self, own: BackendIndex, profile: RequestProfile) -> Option<SessionMove> {
+        let backend = &self.group.backends()[own.index()];
         if let Some(reason) = self.reason_to_leave(backend) {
             Some(reason)
         } else if backend.standing.refusing_since().is_some() {
             Some(SessionMove::Down)
-        } else if self.is_suspected(own, profile) {
-            Some(SessionMove::Suspended)
+        } else if self.group.verdicts().is_ejected_for(own, Some(profile)) {
+            Some(SessionMove::Ejected)
         } else {
-            (!self.keeps_sessions()).then_some(SessionMove::SpillOver)
+            (!self.are_kept()).then_some(SessionMove::SpillOver)
         }
     }
 
     /// Returns the number of moves for each reason, if requests name their backends.
     #[must_use]
-    pub fn session_moves(&self) -> Vec<(&'static str, u64)> {
-        if matches!(self.sticky, None | Some(Sticky::Source(_))) {
+    pub fn moves(self) -> Vec<(&'static str, u64)> {
+        if matches!(
+            self.group.placement().sticky,
+            None | Some(Sticky::Source(_))
+        ) {
             return Vec::new();
         }
-        let moves = self.standing.session_moves();
+        let moves = self.group.standing().session_moves();
         let reasons = SessionMove::VARIANTS.iter();
         reasons
             .map(|reason| (reason.into(), moves.total(*reason)))

@@ -88,7 +88,7 @@ impl KeptKeys {
                     return Some(KeptKeys {
                         rule: Arc::clone(closing_rule?),
                         keys: keys.into(),
-                        owner: Some(Arc::clone(&table.group(group).name)),
+                        owner: Some(Arc::clone(table.group(group).shared_name())),
                     });
                 }
                 ShardDecision::Reject(_) | ShardDecision::Unread => break,
@@ -193,9 +193,9 @@ impl KeyOwners {
                 ShardDecision::To(ShardTarget::Rule(next)) => rule = table.shard(next),
                 ShardDecision::To(ShardTarget::Group(index)) => {
                     let owner = table.group(index);
-                    let has_name =
-                        owner.name == group.name || keys.owner.as_ref() == Some(&owner.name);
-                    let stays = (has_name && owner.required == group.required)
+                    let has_name = owner.name() == group.name()
+                        || keys.owner.as_ref() == Some(owner.shared_name());
+                    let stays = (has_name && owner.required() == group.required())
                         || self
                             .group_addresses(index, owner)
                             .contains(&backend.address);
@@ -210,7 +210,7 @@ impl KeyOwners {
     /// Returns the addresses of a group, by which it is recognized after a rename.
     fn group_addresses(&mut self, index: GroupIndex, group: &Group) -> &BTreeSet<Address> {
         self.addresses.entry(index).or_insert_with(|| {
-            let backends = group.backends.iter();
+            let backends = group.backends().iter();
             backends.map(|backend| backend.address.clone()).collect()
         })
     }

@@ -114,7 +114,7 @@ proptest! {
                 let table = &tables[node];
                 let now = Duration::from_secs(node as u64);
                 let route = table.follow(ShardIndex(0), request, now).unwrap();
-                route.group.map(|group| Arc::clone(&table.group(group).name))
+                route.group.map(|group| Arc::clone(table.group(group).shared_name()))
             })
         };
         for request in &requests {

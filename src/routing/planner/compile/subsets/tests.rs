@@ -50,7 +50,7 @@ fn labelled(labels: &str) -> String {
 
 fn pick_by(group: &Group, state: &mut PickState, key: &str) -> Result<BackendIndex, NoPick> {
     let ask = PickRequest {
-        key: Some(group.key_place(key.as_bytes())),
+        key: Some(group.placement().key_place(key.as_bytes())),
         ..PickRequest::new(&AttemptedBackends::NONE, 0)
     };
     pick(group, state, &ask)
@@ -61,7 +61,7 @@ fn placed(group: &Group) -> Vec<String> {
     let mut state = PickState::default();
     let keys = (0..1000).map(|number| {
         let index = pick_by(group, &mut state, &number.to_string()).unwrap();
-        group.backends[index.index()].id.to_string()
+        group.backends()[index.index()].id.to_string()
     });
     keys.collect()
 }
@@ -82,7 +82,7 @@ fn rules_that_require_the_same_share_a_part() {
     let mut registry = Registry::new(1);
     let table = planned(&mut registry, 1, "", &members, &routes).table;
     let ids = |index: usize| {
-        let backends = table.groups[index].backends.iter();
+        let backends = table.groups[index].backends().iter();
         backends.map(|backend| &*backend.id).collect::<Vec<_>>()
     };
     assert_eq!(table.groups.len(), 3);
@@ -91,13 +91,13 @@ fn rules_that_require_the_same_share_a_part() {
         (vec!["b0", "b1", "b2"], vec!["b0", "b2"], vec!["b2"])
     );
     let group = table.group_named("app").unwrap();
-    assert!(group.required.is_empty() && group.backends.len() == 3);
-    let slots: Vec<u32> = table.groups.iter().map(|group| group.slot.0).collect();
+    assert!(group.required().is_empty() && group.backends().len() == 3);
+    let slots: Vec<u32> = table.groups.iter().map(|group| group.slot().0).collect();
     assert_eq!((slots, table.group_slots), (vec![0, 1, 2], 3));
-    assert_eq!(table.groups[2].backends[0].slot, group.backends[2].slot);
+    assert_eq!(table.groups[2].backends()[0].slot, group.backends()[2].slot);
     // The slots stay the same, even if a subset before them is removed.
     let next = planned(&mut registry, 2, "", &members, &routes[1..2]).table;
-    assert_eq!((next.groups.len(), next.groups[1].slot.0), (2, 2));
+    assert_eq!((next.groups.len(), next.groups[1].slot().0), (2, 2));
     let live = registry.groups().filter(|entry| entry.live);
     assert_eq!(
         live.map(|entry| entry.required.len()).collect::<Vec<_>>(),
@@ -120,7 +120,7 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     let loads = || [0, 1, 2].map(|index| table.load(GroupIndex(index)));
     gpu.enter(BackendIndex(0), worker);
     assert_eq!(
-        (loads(), whole.backends[0].load.in_flight()),
+        (loads(), whole.backends()[0].load.in_flight()),
         ([1, 1, 1], 1)
     );
     whole.enter(BackendIndex(1), worker);
@@ -129,7 +129,7 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     assert_eq!(loads(), [3, 1, 2]);
     ssd.enter(BackendIndex(0), worker);
     assert_eq!(
-        (loads(), whole.backends[0].load.in_flight()),
+        (loads(), whole.backends()[0].load.in_flight()),
         ([4, 2, 3], 2)
     );
     // Two requests by different routes reach the limit of the backend.
@@ -137,9 +137,9 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     assert_eq!(pick_by(gpu, &mut state, "k"), Err(NoPick::Full));
     gpu.leave(BackendIndex(0), worker);
     assert!(pick_by(gpu, &mut state, "k").is_ok());
-    let permit = gpu.backends[0].take_request().unwrap();
-    let other = whole.backends[0].take_request().unwrap();
-    assert!(ssd.backends[0].take_request().is_err());
+    let permit = gpu.backends()[0].take_request().unwrap();
+    let other = whole.backends()[0].take_request().unwrap();
+    assert!(ssd.backends()[0].take_request().is_err());
     drop((permit, other));
     ssd.leave(BackendIndex(0), worker);
     whole.leave(BackendIndex(1), worker);
@@ -148,14 +148,14 @@ fn a_backend_is_one_backend_however_it_is_reached() {
     let wakeups = Wakeups::new(Waker::noop().clone());
     let request = TicketRequest {
         url: Default::default(),
-        subqueue: SubqueueId::new(gpu.slot),
+        subqueue: SubqueueId::new(gpu.slot()),
         waiter: Waiter::Listener(ListenerSlot(0)),
         claim: Claim::anonymous(Priority::Normal),
         order: QueueOrder::Oldest,
         now_micros: 0,
     };
-    let _ticket = gpu.queue.waiting.enter(request, &wakeups, 1);
-    assert_eq!((whole.queue.waiting(), ssd.queue.waiting()), (1, 1));
+    let _ticket = gpu.queue().waiting.enter(request, &wakeups, 1);
+    assert_eq!((whole.queue().waiting(), ssd.queue().waiting()), (1, 1));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_rule_leads_to_the_part_in_every_outcome_and_a_plain_one_to_the_whole() {
         groups.collect::<Vec<_>>()
     };
     assert_eq!((groups(0), groups(1)), (vec![2, 3], vec![0, 1]));
-    assert_eq!(&*table.groups[3].name, "b");
+    assert_eq!(table.groups[3].name(), "b");
 }
 
 #[test]
@@ -280,7 +280,7 @@ proptest! {
         let table = planned(&mut registry, 1, &group, &lines, &[&requires]).table;
         table.apply_configured_states();
         let part = table.group(GroupIndex(1));
-        for (backend, load) in table.groups[0].backends.iter().zip(&loads) {
+        for (backend, load) in table.groups[0].backends().iter().zip(&loads) {
             backend.load.set(WorkerId(0), *load);
         }
         let can = |index: usize| {
@@ -292,7 +292,7 @@ proptest! {
         for number in 0..100 {
             match pick_by(part, &mut state, &number.to_string()) {
                 Ok(index) => {
-                    let id = part.backends[index.index()].id.strip_prefix('b').unwrap();
+                    let id = part.backends()[index.index()].id.strip_prefix('b').unwrap();
                     prop_assert!(can(id.parse().unwrap()), "{id}");
                 }
                 Err(_) => prop_assert!(!(0..members.len()).any(can)),

@@ -39,8 +39,8 @@ fn groups(groups: &[(&str, &[u16])]) -> String {
 }
 
 fn slots(group: &Group) -> (GroupSlot, Vec<BackendSlot>) {
-    let backends = group.backends.iter();
-    (group.slot, backends.map(|backend| backend.slot).collect())
+    let backends = group.backends().iter();
+    (group.slot(), backends.map(|backend| backend.slot).collect())
 }
 
 fn first_listener(plan: &Plan) -> &Listener {
@@ -78,7 +78,7 @@ fn renamed_group_keeps_its_slots_and_those_of_its_subsets() {
         plans([groups(&[("old", &[1, 2])]), groups(&[("new", &[1, 2, 3])])]);
     assert_eq!(after.table.groups.len(), 2);
     for (before, after) in before.table.groups.iter().zip(&after.table.groups) {
-        assert_eq!(after.slot, before.slot);
+        assert_eq!(after.slot(), before.slot());
         assert_eq!(slots(after).1[..2], slots(before).1);
     }
     assert!(registry.backends().all(|entry| *entry.group == *"new"));
@@ -93,8 +93,8 @@ fn groups_that_exist_side_by_side_share_no_slots() {
         groups(&[("green", &[1])]),
     ] {
         let ([before, after], _) = plans([first.clone(), next]);
-        let of_blue = before.table.groups[0].backends[0].slot;
-        let mut backends = after.table.groups.iter().flat_map(|group| &group.backends);
+        let of_blue = before.table.groups[0].backends()[0].slot;
+        let mut backends = after.table.groups.iter().flat_map(|group| group.backends());
         assert!(backends.all(|backend| backend.slot != of_blue));
     }
 }

@@ -376,7 +376,7 @@ fn describe_decisions(table: &Table) -> Vec<String> {
                 (site.name(), &listener.route(at).name)
             });
             if let RouteOutcome::Group(group) = decision.outcome {
-                assert!(!table.group(group).name.is_empty());
+                assert!(!table.group(group).name().is_empty());
             }
             found.push(format!("{route:?} {decision:?}"));
         }
@@ -391,16 +391,16 @@ fn check_groups(one: &Table, other: &Table) {
         let groups = table.groups.iter();
         let load = |group: &Arc<Group>| {
             let backends = group
-                .backends
+                .backends()
                 .iter()
                 .map(|backend| backend.load.in_flight());
-            (group.load.in_flight(), backends.collect())
+            (group.load().in_flight(), backends.collect())
         };
         groups.map(load).collect()
     };
     for (at, (group, same)) in one.groups.iter().zip(&other.groups).enumerate() {
         let text = |group: &Group| {
-            let backends = group.backends.iter().map(|backend| {
+            let backends = group.backends().iter().map(|backend| {
                 let tls = backend.tls.as_ref().map(|tls| tls.name.clone());
                 let shared = backend.shared_by.len();
                 let state = (
@@ -412,12 +412,17 @@ fn check_groups(one: &Table, other: &Table) {
                 (backend.slot, backend.identity, &backend.address, state, tls)
             });
             let backends: Vec<_> = backends.collect();
-            let (name, required, seed) = (&group.name, &group.required, group.key_seed);
-            let rest = (group.retries_max, group.rules.is_some(), group.slot);
+            let (name, required, seed) =
+                (group.name(), group.required(), group.placement().key_seed);
+            let rest = (
+                group.attempts().retries_max,
+                group.transport().rules.is_some(),
+                group.slot(),
+            );
             format!("{name} {required:?} {seed} {rest:?} {backends:?}")
         };
         assert_eq!(text(group), text(same));
-        for index in (0..group.backends.len() as u32).map(BackendIndex) {
+        for index in (0..group.backends().len() as u32).map(BackendIndex) {
             let before = loads(one);
             group.enter(index, WorkerId(0));
             assert_eq!(loads(one), loads(other), "group {at}");
@@ -453,7 +458,7 @@ fn groups_that_only_change_places_change_them_in_the_table_too() {
     for epoch in [1, 2].map(Epoch) {
         let config = load(&draft.text());
         let table = plan(&config, &draft.resolved(), epoch, &mut registry).table;
-        let names = table.groups.iter().map(|group| &group.name);
+        let names = table.groups.iter().map(|group| group.shared_name());
         assert!(names.eq(config.groups.iter().map(|group| &group.name)));
         draft.groups.swap(0, 1);
     }

@@ -7,17 +7,17 @@ use weir_config::PolicyKind;
 use super::*;
 use crate::backends::availability::Availability;
 use crate::backends::policy::tests::even;
+use crate::table::Group;
 
 /// Creates a group in which the failures of all clients count.
 fn group(backends: usize, outlier: Outlier) -> Group {
-    Group {
-        outlier: Outlier {
-            clients_min: 1,
-            ..outlier
-        }
-        .into(),
-        ..even(PolicyKind::RoundRobin, backends)
+    let mut group = even(PolicyKind::RoundRobin, backends);
+    group.parts_mut().judgement.outlier = Outlier {
+        clients_min: 1,
+        ..outlier
     }
+    .into();
+    group
 }
 
 fn tenth() -> Outlier {
@@ -35,7 +35,7 @@ fn unlimited() -> Outlier {
 }
 
 fn all(group: &Group) -> impl Iterator<Item = BackendIndex> {
-    (0..group.backends.len() as u32).map(BackendIndex)
+    (0..group.backends().len() as u32).map(BackendIndex)
 }
 
 #[test]
@@ -56,17 +56,17 @@ proptest! {
     fn no_more_are_out_than_may_be(backends in 1_usize..60, percent in 0_u32..=100) {
         let outlier = Outlier { max_ejection_percent: percent, ..Outlier::default() };
         let group = group(backends, outlier);
-        let done = all(&group).filter(|index| group.eject(*index) == EjectionResult::Done);
+        let done = all(&group).filter(|index| reserve(&group, *index));
         let most = (backends * percent as usize / 100).min(backends - 1);
         prop_assert_eq!(done.count(), most);
-        prop_assert_eq!(group.ejected(), most);
+        prop_assert_eq!(ejected(&group), most);
         for index in all(&group).take(most) {
-            prop_assert_eq!(group.eject(index), EjectionResult::Already);
+            prop_assert!(!reserve(&group, index));
         }
         if most > 0 {
-            group.backends[0].standing.readmit();
-            prop_assert_eq!(group.ejected(), most - 1);
-            prop_assert_eq!(group.eject(BackendIndex(0)), EjectionResult::Done);
+            group.backends()[0].standing.readmit();
+            prop_assert_eq!(ejected(&group), most - 1);
+            prop_assert!(reserve(&group, BackendIndex(0)));
         }
     }
 }
@@ -74,7 +74,26 @@ proptest! {
 const WORKER: WorkerId = WorkerId(0);
 
 fn conclude(group: &Group, index: BackendIndex, outcome: ExchangeResult) -> Option<EjectionCause> {
-    group.conclude(index, WORKER, outcome, || ClientMark::from(1))
+    group
+        .judge()
+        .record_result(index, WORKER, outcome, || ClientMark::from(1), 0)?;
+    let reputation = group.backends()[index.index()].load.reputation();
+    reputation.ejection()?.total_cause()
+}
+
+/// Takes a backend out of rotation as a run of errors does, if that is allowed.
+fn reserve(group: &Group, index: BackendIndex) -> bool {
+    let backend = &group.backends()[index.index()];
+    group
+        .judge()
+        .reserve_ejection(backend, EjectionCause::ServerFailures)
+}
+
+fn ejected(group: &Group) -> usize {
+    let backends = group.backends().iter();
+    backends
+        .filter(|backend| backend.standing.is_ejected())
+        .count()
 }
 
 /// Gives each backend in turn a request, `rounds` times; ejected ones get none.
@@ -83,9 +102,9 @@ fn serve(
     rounds: usize,
     outcome: impl Fn(BackendIndex) -> ExchangeResult,
 ) -> Vec<usize> {
-    let mut requests = vec![0; group.backends.len()];
+    let mut requests = vec![0; group.backends().len()];
     for index in (0..rounds).flat_map(|_| all(group)) {
-        if !group.backends[index.index()].standing.is_ejected() {
+        if !group.backends()[index.index()].standing.is_ejected() {
             requests[index.index()] += 1;
             conclude(group, index, outcome(index));
         }
@@ -104,7 +123,7 @@ fn backends_that_return_500_are_ejected_while_another_responds_well() {
                 ExchangeResult::ServerFailed
             }
         });
-        assert_eq!(group.ejected(), broken);
+        assert_eq!(ejected(&group), broken);
         let spent = requests[well..].iter().max();
         assert!(spent <= Some(&most), "{well} well: {requests:?}");
     }
@@ -116,12 +135,12 @@ fn a_500_of_all_backends_ejects_none() {
         let group = group(backends, Outlier::default());
         serve(&group, 10, |_| ExchangeResult::Responded);
         serve(&group, 1000, |_| ExchangeResult::ServerFailed);
-        assert_eq!(group.ejected(), 0, "of {backends}");
+        assert_eq!(ejected(&group), 0, "of {backends}");
         // All requests go to one backend, so there are no results of the others.
         for _ in 0..1000 {
             conclude(&group, BackendIndex(0), ExchangeResult::ServerFailed);
         }
-        assert_eq!(group.ejected(), 0, "of {backends}");
+        assert_eq!(ejected(&group), 0, "of {backends}");
     }
 }
 
@@ -141,7 +160,7 @@ fn a_share_of_500_that_all_backends_have_ejects_none() {
             };
             conclude(&group, index, outcome);
         }
-        assert_eq!(group.ejected(), 0, "{percent} percent");
+        assert_eq!(ejected(&group), 0, "{percent} percent");
     }
 }
 
@@ -151,7 +170,7 @@ fn an_outage_of_all_backends_ejects_one_at_most() {
         let group = group(5, Outlier::default());
         serve(&group, 10, |_| ExchangeResult::Responded);
         serve(&group, 1000, |_| outcome);
-        assert!(group.ejected() <= 1, "{outcome:?}");
+        assert!(ejected(&group) <= 1, "{outcome:?}");
     }
 }
 
@@ -173,25 +192,25 @@ fn backends_that_do_not_respond_are_ejected_but_for_the_last() {
         for _ in 0..100 {
             conclude(&group, BackendIndex(0), outcome);
         }
-        assert_eq!(group.ejected(), 2);
+        assert_eq!(ejected(&group), 2);
     }
 }
 
 #[test]
 fn one_that_fails_its_check_is_not_the_last_that_can_be_used() {
     let group = group(2, Outlier::default());
-    group.backends[1].standing.set(Availability {
+    group.backends()[1].standing.set(Availability {
         available: false,
         ..Availability::default()
     });
-    assert_eq!(group.eject(BackendIndex(0)), EjectionResult::Denied);
-    assert_eq!(group.eject(BackendIndex(1)), EjectionResult::Done);
+    assert!(!reserve(&group, BackendIndex(0)));
+    assert!(reserve(&group, BackendIndex(1)));
 }
 
 #[test]
 fn only_a_backend_that_refuses_connections_is_ejected_over_the_share() {
     let group = group(10, tenth());
-    assert_eq!(group.eject(BackendIndex(0)), EjectionResult::Done);
+    assert!(reserve(&group, BackendIndex(0)));
     let fail = |index, outcome| {
         let mut outcomes = std::iter::repeat_n(outcome, 20);
         outcomes.find_map(|outcome| {
@@ -202,8 +221,8 @@ fn only_a_backend_that_refuses_connections_is_ejected_over_the_share() {
     assert_eq!(fail(BackendIndex(1), ExchangeResult::NoResponse), None);
     let cause = Some(EjectionCause::ConnectFailures);
     assert_eq!(fail(BackendIndex(2), ExchangeResult::ConnectFailed), cause);
-    group.backends[0].standing.readmit();
-    group.backends[2].standing.readmit();
+    group.backends()[0].standing.readmit();
+    group.backends()[2].standing.readmit();
     let cause = Some(EjectionCause::NoResponses);
     assert_eq!(fail(BackendIndex(1), ExchangeResult::NoResponse), cause);
 }
@@ -217,12 +236,12 @@ fn concurrent_ejections_never_exceed_the_share() {
                 let group = &group;
                 scope.spawn(move || {
                     for index in (0..20).map(|step| BackendIndex((first * 5 + step) % 20)) {
-                        let _ = group.eject(index);
+                        reserve(group, index);
                     }
                 });
             }
         });
-        assert!(group.ejected() <= 2);
+        assert!(ejected(&group) <= 2);
     }
 }
 
@@ -233,17 +252,17 @@ fn concurrent_ejections_leave_one_backend() {
         std::thread::scope(|scope| {
             for index in all(&group) {
                 let group = &group;
-                scope.spawn(move || group.eject(index));
+                scope.spawn(move || reserve(group, index));
             }
         });
-        assert!(group.ejected() < 4);
+        assert!(ejected(&group) < 4);
     }
 }
 
 #[test]
 fn responses_never_leave_only_backups() {
     let mut group = group(3, Outlier::default());
-    group.backends[2].tier = crate::table::Tier::new(1, 0);
+    group.parts_mut().backends[2].tier = crate::table::Tier::new(1, 0);
     let fail = |index: u32, outcome| {
         let outcomes = std::iter::repeat_n(outcome, 20);
         conclude(&group, BackendIndex(2), ExchangeResult::Responded);
@@ -256,4 +275,21 @@ fn responses_never_leave_only_backups() {
     assert_eq!(fail(1, ExchangeResult::NoResponse), None);
     let cause = Some(EjectionCause::ConnectFailures);
     assert_eq!(fail(1, ExchangeResult::ConnectFailed), cause);
+}
+
+#[test]
+fn ejection_by_another_node_is_half_of_the_evidence() {
+    let failures = |is_ejected_elsewhere| {
+        let group = group(3, Outlier::default());
+        let reputation = group.backends()[0].load.reputation();
+        reputation.set_ejected_elsewhere(is_ejected_elsewhere);
+        serve(&group, 50, |_| ExchangeResult::Responded);
+        assert_eq!(ejected(&group), 0);
+        let requests = serve(&group, 50, |index| match index.0 {
+            0 => ExchangeResult::ServerFailed,
+            _ => ExchangeResult::Responded,
+        });
+        requests[0]
+    };
+    assert_eq!((failures(false), failures(true)), (10, 6));
 }

@@ -6,7 +6,7 @@ use weir_telemetry::outcome::Outcome;
 use super::*;
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{
-    AttemptProgress, Avoidance, ProbedLoad, RequestProfile, UrlClass,
+    AttemptProgress, Impairment, ProbedLoad, RequestProfile, UrlClass,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -85,19 +85,19 @@ impl Bench {
         counts.iter().map(|count| (count + 6) / 12).collect()
     }
 
-    fn avoided(&self) -> Vec<(BackendSlot, Avoidance)> {
-        self.group.avoided(|_| false)
+    fn impaired(&self) -> Vec<(BackendSlot, Impairment)> {
+        self.group.verdicts().impaired(|_| false)
     }
 }
 
 #[test]
-fn slow_backend_is_avoided_until_the_others_are_busy() {
+fn slow_backend_is_impaired_until_the_others_are_busy() {
     let mut bench = Bench::new(3);
     bench.teach(&[(200, 5), (200, 300), (200, 5)]);
     assert_eq!(bench.shares(), [50, 0, 50]);
     assert!(matches!(
-        bench.avoided()[..],
-        [(BackendSlot(1), Avoidance::Slow(5.0..))]
+        bench.impaired()[..],
+        [(BackendSlot(1), Impairment::Slow(5.0..))]
     ));
     let _busy = [bench.send(0, 4), bench.send(2, 4)];
     assert_eq!(bench.shares(), [0, 100, 0]);
@@ -110,10 +110,10 @@ fn backend_that_only_fails_is_the_last_resort() {
     let _busy = [bench.send(0, 500), bench.send(2, 500)];
     assert!(bench.shares()[1] <= 2, "{:?}", bench.shares());
     assert!(matches!(
-        bench.avoided()[..],
-        [(BackendSlot(1), Avoidance::Errors(0.5..))]
+        bench.impaired()[..],
+        [(BackendSlot(1), Impairment::Errors(0.5..))]
     ));
-    bench.group.backends[1].load.reputation().forget();
+    bench.group.backends()[1].load.reputation().forget();
     assert_eq!(bench.shares(), [0, 100, 0]);
 }
 
@@ -148,7 +148,7 @@ fn chance_on_a_quiet_site_is_not_reported_but_a_slow_backend_is() {
         // Pages take from 5 to 320 ms.
         let micros = 5000 << (state.random() % 7);
         bench.exchange(backend.0, 200, micros * factors[backend.index()]);
-        bench.avoided()
+        bench.impaired()
     };
     assert!((0..5000).all(|_| serve([1, 1, 1]).is_empty()));
     assert!((0..5000).any(|_| matches!(serve([1, 30, 1])[..], [(BackendSlot(1), _)])));
@@ -178,7 +178,7 @@ fn light_backend_does_not_inherit_the_turns_of_a_heavy_one() {
     let mut bench = Bench::with(weighted(PolicyKind::Adaptive, &[2, 48, 50]));
     bench.teach(&[(200, 5), (200, 5), (404, 5)]);
     assert!(matches!(bench.shares()[..], [3..=5, _, 0..=1]));
-    bench.group.backends[2].standing.eject();
+    bench.group.backends()[2].standing.set_ejected(true);
     assert!(matches!(bench.shares()[..], [3..=5, _, 0]));
 }
 
@@ -192,7 +192,7 @@ fn light_backend_that_alone_is_fast_gets_at_most_twice_its_share() {
 #[test]
 fn absurd_reported_time_is_outlived() {
     let bench = Bench::new(2);
-    let reputation = bench.group.backends[0].load.reputation();
+    let reputation = bench.group.backends()[0].load.reputation();
     reputation.observe_pace(0.0, bench.now);
     (0..300).for_each(|_| reputation.observe_pace(1.0, bench.now));
     assert!((0.99..1.01).contains(&reputation.pace()));
@@ -213,7 +213,7 @@ fn streams_stop_counting_when_they_are_old() {
 fn backend_that_fails_quickly_does_not_look_idle_to_any_policy() {
     for policy in policies() {
         let mut bench = Bench::with(even(policy, 3));
-        if bench.group.policy.ranks_by_load() {
+        if bench.group.policy().ranks_by_load() {
             bench.teach(&[(200, 20), (404, 0), (200, 20)]);
             load(&bench.group, 0, 50);
             load(&bench.group, 2, 50);
@@ -272,9 +272,9 @@ fn requests_count_longer_in_a_group_whose_responses_take_long() {
 fn backend_is_not_reported_without_a_better_one() {
     let mut bench = Bench::new(2);
     bench.teach(&[(200, 5), (200, 300)]);
-    assert_eq!(bench.avoided().len(), 1);
-    bench.group.backends[0].standing.eject();
-    assert_eq!(bench.avoided(), []);
+    assert_eq!(bench.impaired().len(), 1);
+    bench.group.backends()[0].standing.set_ejected(true);
+    assert_eq!(bench.impaired(), []);
 }
 
 #[test]
@@ -295,7 +295,10 @@ fn load_of_other_nodes_is_assumed_to_equal_our_own() {
 fn load_that_other_nodes_report_counts() {
     let bench = Bench::new(3);
     for (backend, others) in (0..).map(BackendIndex).zip([30, 10, 30]) {
-        bench.group.record_remote_load(backend, others, bench.now);
+        bench
+            .group
+            .judge()
+            .record_remote_load(backend, others, bench.now);
     }
     assert_eq!(bench.shares(), [0, 100, 0]);
 }
@@ -316,7 +319,7 @@ fn backend_that_returns_during_a_pick_is_chosen() {
 
 /// The last backend of one round of probes may be the first of the next.
 #[test]
-fn busy_backend_is_avoided_although_no_other_was_probed_lately() {
+fn busy_backend_is_impaired_although_no_other_was_probed_lately() {
     for backends in [3, 40] {
         let group = changed(PolicyKind::Adaptive, &vec![1; backends], |_, _| {});
         let load = ProbedLoad {
@@ -326,7 +329,7 @@ fn busy_backend_is_avoided_although_no_other_was_probed_lately() {
         let mut state = seeded(5);
         let ask = PickRequest::new(&AttemptedBackends::NONE, 1_000_000);
         for probes in 1..=16 {
-            group.record_probe(BackendIndex(0), load, 1_000_000);
+            group.judge().record_probe(BackendIndex(0), load, 1_000_000);
             let picked = pick(&group, &mut state, &ask).unwrap();
             assert_ne!(
                 picked,
@@ -338,7 +341,7 @@ fn busy_backend_is_avoided_although_no_other_was_probed_lately() {
 }
 
 #[test]
-fn busy_backend_is_avoided_although_it_has_most_of_the_weight() {
+fn busy_backend_is_impaired_although_it_has_most_of_the_weight() {
     for backends in [16, 17] {
         let mut weights = vec![1; backends];
         weights[0] = 50;

@@ -19,7 +19,7 @@ fn take_down(group: &Group, backends: &[usize]) {
             available: false,
             ..Availability::default()
         };
-        group.backends[*backend].standing.set(down);
+        group.backends()[*backend].standing.set(down);
     }
 }
 
@@ -69,7 +69,7 @@ fn client_that_sticks_by_address_keeps_its_backup() {
     let mut used = BTreeSet::new();
     for client in 0..20 {
         let ask = PickRequest {
-            key: Some(group.place_of_client([10, 0, 1, client].into())),
+            key: Some(group.placement().place_of_client([10, 0, 1, client].into())),
             ..PickRequest::new(&AttemptedBackends::NONE, 0)
         };
         let serve = |seed| pick(&group, &mut seeded(seed), &ask).unwrap().index();
@@ -87,7 +87,9 @@ fn probed_backups_get_nothing_while_another_backend_is_up() {
             in_flight: if index < 2 { 60 } else { 0 },
             latency_micros: None,
         };
-        group.record_probe(BackendIndex(index), load, 1_000_000);
+        group
+            .judge()
+            .record_probe(BackendIndex(index), load, 1_000_000);
     }
     let mut state = seeded(5);
     let ask = PickRequest::new(&AttemptedBackends::NONE, 1_000_000);
@@ -100,7 +102,7 @@ fn probed_backups_get_nothing_while_another_backend_is_up() {
 fn request_waits_for_a_full_backend_and_goes_to_a_backup_after_failures() {
     let group = with_backups(PolicyKind::RoundRobin.into());
     let _permits: Vec<_> = (0..20)
-        .map(|number| group.backends[number % 2].take_request().unwrap())
+        .map(|number| group.backends()[number % 2].take_request().unwrap())
         .collect();
     let found = one(&group, &mut seeded(5), &AttemptedBackends::NONE);
     assert_eq!(found, Err(NoPick::Full));

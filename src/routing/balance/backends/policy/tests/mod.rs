@@ -9,6 +9,7 @@ use weir_hashing::{PlacementCache, hash_key};
 use weir_telemetry::stats::PerWorker;
 
 use super::*;
+use crate::backends::auto_limit::AutoLimit;
 use crate::backends::availability::{Availability, GroupStanding, LeavingMark};
 use crate::backends::breaker::CircuitBreaker;
 use crate::backends::judgement::{GroupHistory, Norms};
@@ -17,7 +18,8 @@ use crate::backends::queue::WaitQueue;
 use crate::backends::queue::claim::Fairness;
 use crate::backends::retry_budget::RetryAllowance;
 use crate::table::{
-    Backend, BackendChecks, BackendWithdrawal, FixedLimits, GroupTimeouts, OnDown, Reuse, Tier,
+    AttemptRules, Backend, BackendChecks, BackendWithdrawal, FixedLimits, GroupCapacity,
+    GroupJudgement, GroupParts, GroupPlacement, GroupTimeouts, GroupTransport, OnDown, Reuse, Tier,
 };
 
 mod adaptive;
@@ -103,9 +105,9 @@ fn group_of(
     board: &LoadBoard,
     standings: &AvailabilityBoard,
 ) -> Group {
-    Group {
-        config: Arc::default(),
+    Group::new(GroupParts {
         slot: GroupSlot(0),
+        config: Arc::default(),
         name: Arc::from("app"),
         required: Arc::default(),
         policy: Policy::new(
@@ -115,46 +117,56 @@ fn group_of(
             standings,
             &mut PlacementCache::default(),
         ),
+        placement: GroupPlacement {
+            key_seed: 1,
+            hash_on: None,
+            prefixes: None,
+            sticky: None,
+        },
+        capacity: GroupCapacity {
+            queue: QueueLimit {
+                limits: Queue {
+                    length_max: 0,
+                    ..Queue::default()
+                },
+                waiting: WaitQueue::default(),
+                fairness: Fairness::default(),
+            },
+            breaker: CircuitBreaker::default(),
+            auto_limit: Arc::new(AutoLimit::new(&WaitQueue::default())),
+        },
+        judgement: GroupJudgement {
+            norm: Norms::new(WORKERS).claim(0),
+            history: GroupHistory::default(),
+            outlier: Arc::default(),
+        },
+        transport: GroupTransport {
+            connection: Arc::default(),
+            http2: None,
+            proxy_protocol: None,
+            rules: None,
+            idle_connections_max: 8,
+            reuse: Reuse::Always,
+            on_down: OnDown::Keep,
+            legacy_responses: false,
+            head_bytes_max: 16384,
+        },
+        attempts: AttemptRules {
+            timeouts: GroupTimeouts::default(),
+            retries_max: 2,
+            retry: Arc::default(),
+            retry_allowance: RetryAllowance::default(),
+            hedge: None,
+        },
         backends,
         load: LoadBoard::new(WORKERS).claim(0),
-        history: GroupHistory::default(),
-        norm: Norms::new(WORKERS).claim(0),
-        connection: Arc::default(),
-        http2: None,
-        proxy_protocol: None,
-        rules: None,
-        key_seed: 1,
-        timeouts: GroupTimeouts::default(),
-        retries_max: 2,
-        idle_connections_max: 8,
-        reuse: Reuse::Always,
-        on_down: OnDown::Keep,
-        legacy_responses: false,
-        head_bytes_max: 16384,
-        hash_on: None,
-        prefixes: None,
-        sticky: None,
-        queue: QueueLimit {
-            limits: Queue {
-                length_max: 0,
-                ..Queue::default()
-            },
-            waiting: WaitQueue::default(),
-            fairness: Fairness::default(),
-        },
-        outlier: Arc::default(),
-        retry: Arc::default(),
-        retry_allowance: RetryAllowance::default(),
-        hedge: None,
-        breaker: CircuitBreaker::default(),
-        auto_limit: None,
         standing: GroupStanding::new(WORKERS),
-    }
+    })
 }
 
 /// Sets the load of a backend, spread over the workers.
 fn load(group: &Group, backend: usize, in_flight: u32) {
-    let load = &group.backends[backend].load;
+    let load = &group.backends()[backend].load;
     load.set(WorkerId(0), in_flight / 2);
     load.set(WorkerId(1), in_flight - in_flight / 2);
 }
@@ -174,7 +186,7 @@ fn picks(group: &Group, state: &mut PickState, count: usize) -> Vec<u32> {
 
 /// Returns how often each backend was picked.
 fn counts(group: &Group, picks: &[u32]) -> Vec<usize> {
-    let mut counts = vec![0; group.backends.len()];
+    let mut counts = vec![0; group.backends().len()];
     for index in picks {
         counts[*index as usize] += 1;
     }

@@ -79,7 +79,7 @@ fn bounded_load_spreads_a_hot_key_and_is_never_exceeded() {
         let mut state = seeded(1);
         for placed_before in 0..1000_u64 {
             let chosen = placed(&group, &mut state, 42).unwrap();
-            let load = u64::from(group.backends[chosen.index()].load.in_flight());
+            let load = u64::from(group.backends()[chosen.index()].load.in_flight());
             let most = (125 * (placed_before + 1)).div_ceil(1000).max(8);
             assert!(load < most, "{load} {most}");
             group.enter(chosen, WorkerId(0));

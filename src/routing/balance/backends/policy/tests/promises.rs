@@ -15,15 +15,14 @@ struct Drawn {
     in_flight: u32,
     standing: Availability,
     ejected: bool,
-    trials: u32,
 }
 
 impl Drawn {
-    fn is_ready(&self, panicking: bool) -> bool {
+    fn is_ready(&self) -> bool {
         self.weight > 0
             && self.standing.state == BackendState::Ready
             && self.standing.available
-            && (panicking || !self.ejected || self.trials > 0)
+            && !self.ejected
     }
 
     fn is_full(&self) -> bool {
@@ -63,18 +62,14 @@ fn drawn() -> impl Strategy<Value = Drawn> {
         0_u32..5,
         standing(),
         proptest::bool::weighted(0.1),
-        0_u32..2,
     )
-        .prop_map(
-            |(weight, requests, in_flight, standing, ejected, trials)| Drawn {
-                weight,
-                requests,
-                in_flight,
-                standing,
-                ejected,
-                trials,
-            },
-        )
+        .prop_map(|(weight, requests, in_flight, standing, ejected)| Drawn {
+            weight,
+            requests,
+            in_flight,
+            standing,
+            ejected,
+        })
 }
 
 /// Creates the group, and returns the permits that are taken.
@@ -85,13 +80,10 @@ fn group_of_drawn(policy: PolicySettings, all: &[Drawn]) -> (Group, Vec<impl Dro
         backend.limits.requests_max = drawn.requests.map(|(max, _)| max);
         backend.load.set(WorkerId(0), drawn.in_flight);
         backend.standing.set(drawn.standing);
-        if drawn.ejected {
-            backend.standing.eject();
-            backend.standing.grant_half_open_permits(drawn.trials);
-        }
+        backend.standing.set_ejected(drawn.ejected);
     });
     let mut out = Vec::new();
-    for (backend, drawn) in group.backends.iter().zip(all) {
+    for (backend, drawn) in group.backends().iter().zip(all) {
         let taken = drawn.requests.map_or(0, |(_, taken)| taken);
         let take = |_| {
             backend
@@ -112,25 +104,23 @@ proptest! {
     fn every_eligible_backend_is_picked_once_and_no_other(
         policy in proptest::sample::select(policies()),
         all in proptest::collection::vec(drawn(), 0..40),
-        panicking in proptest::bool::weighted(0.2),
         seed in any::<u64>(),
     ) {
         let (group, _out) = group_of_drawn(policy, &all);
-        group.standing.set_panicking(panicking);
         let mut state = seeded(seed);
         let mut tried = AttemptedBackends::NONE;
         let rejected = loop {
             match one(&group, &mut state, &tried) {
                 Ok(index) => {
                     let drawn = all[index.index()];
-                    let fits = drawn.is_ready(panicking) && !drawn.is_full();
+                    let fits = drawn.is_ready() && !drawn.is_full();
                     prop_assert!(fits && !tried.contains(index));
                     tried.insert(index);
                 }
                 Err(rejected) => break rejected,
             }
         };
-        let ready = all.iter().filter(|drawn| drawn.is_ready(panicking));
+        let ready = all.iter().filter(|drawn| drawn.is_ready());
         let (full, fit): (Vec<&Drawn>, Vec<&Drawn>) = ready.partition(|drawn| drawn.is_full());
         let fit = fit.len();
         prop_assert_eq!(tried.len(), fit.min(TRIED_MAX));
@@ -186,17 +176,17 @@ fn idle_connection_is_used_at_the_connection_limit() {
             backend.limits.connections_max = Some(1)
         });
         let _out: Vec<_> = group
-            .backends
+            .backends()
             .iter()
             .map(|backend| backend.limits.take_connection().unwrap())
             .collect();
         let mut state = seeded(1);
         let full = one(&group, &mut state, &AttemptedBackends::NONE);
         assert_eq!(full, Err(NoPick::Full));
-        let gate = &group.backends[1].limits.gate;
+        let gate = &group.backends()[1].limits.gate;
         assert_eq!(gate.taken(Limited::Connections), 1);
         assert!(
-            group.backends[1].limits.is_starved(),
+            group.backends()[1].limits.is_starved(),
             "other workers should close idle connections"
         );
         let ask = PickRequest {
@@ -218,7 +208,7 @@ fn a_limit_counts_requests_that_began_before_it_was_set() {
         one(&group, &mut state, &AttemptedBackends::NONE),
         Err(NoPick::Full)
     );
-    group.backends[0].load.set(WorkerId(1), 2);
+    group.backends()[0].load.set(WorkerId(1), 2);
     assert_eq!(
         one(&group, &mut state, &AttemptedBackends::NONE),
         Ok(BackendIndex(0))
@@ -229,7 +219,7 @@ fn a_limit_counts_requests_that_began_before_it_was_set() {
 fn a_thousand_backends_take_little_memory() {
     let unequal: Vec<u16> = (0..1000).map(|index| 1 + index % 7).collect();
     for policy in policies() {
-        let bytes = weighted(policy, &unequal).policy.memory_bytes();
+        let bytes = weighted(policy, &unequal).policy().memory_bytes();
         let most = match policy.kind {
             // Ketama has 160 points for each unit of weight, which costs memory.
             PolicyKind::RingHash => 8 << 20,

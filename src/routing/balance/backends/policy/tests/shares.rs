@@ -57,7 +57,7 @@ fn balls(group: &Group, state: &mut PickState, count: usize) -> Vec<u32> {
         let chosen = one(group, state, &AttemptedBackends::NONE).unwrap();
         group.enter(chosen, WorkerId(0));
     }
-    let loads = group.backends.iter();
+    let loads = group.backends().iter();
     loads.map(|backend| backend.load.in_flight()).collect()
 }
 
@@ -127,18 +127,18 @@ fn slow_backend_gets_almost_nothing_until_its_peak_is_forgotten() {
     let mut state = seeded(1);
     let fair = share(&mut state, second);
     assert!((900..1100).contains(&fair), "{fair}: nothing is known yet");
-    for (index, backend) in group.backends.iter().enumerate() {
+    for (index, backend) in group.backends().iter().enumerate() {
         let took = if index == 3 { 400_000 } else { 20_000 };
         backend.load.observe(WorkerId(1), took, second);
     }
     let slow = share(&mut state, second);
     assert!(slow <= 2, "{slow}: it loses against any other backend");
     for round in 2..60 {
-        for backend in &group.backends {
+        for backend in group.backends() {
             backend.load.observe(WorkerId(1), 20_000, round * second);
         }
     }
-    let cost = group.backends[3].load.cost(60 * second).unwrap();
+    let cost = group.backends()[3].load.cost(60 * second).unwrap();
     assert!(cost < 22_000.0, "{cost}: the peak is forgotten");
 }
 
@@ -147,7 +147,7 @@ fn backend_without_observations_gets_an_average_share() {
     let group = even(PolicyKind::PeakEwma, 3);
     let now = 1_000_000;
     for index in [0, 1] {
-        group.backends[index].load.observe(WorkerId(0), 500, now);
+        group.backends()[index].load.observe(WorkerId(0), 500, now);
     }
     let mut state = seeded(2);
     let ask = PickRequest::new(&AttemptedBackends::NONE, now);
@@ -161,7 +161,7 @@ fn backend_without_observations_gets_an_average_share() {
 #[test]
 fn at_equal_latency_the_backend_with_less_in_flight_is_picked() {
     let group = even(PolicyKind::PeakEwma, 2);
-    for backend in &group.backends {
+    for backend in group.backends() {
         backend.load.observe(WorkerId(0), 1000, 1_000_000);
     }
     load(&group, 0, 3);

@@ -11,7 +11,7 @@ fn placing(needs_key: bool) -> impl Iterator<Item = PolicySettings> {
 
 fn ramped(policy: PolicySettings, backends: usize, ramp: u8) -> Group {
     let group = even(policy, backends);
-    group.backends[0].standing.set(Availability {
+    group.backends()[0].standing.set(Availability {
         ramp,
         ..Availability::default()
     });
@@ -56,7 +56,7 @@ fn reported_requests_of_other_clients_count_like_those_of_this_node() {
             let group = even(policy, backends);
             (0..backends).for_each(|backend| load(&group, backend, 8));
             let others = |others| {
-                group.backends[0].standing.set(Availability {
+                group.backends()[0].standing.set(Availability {
                     others,
                     ..Availability::default()
                 });
@@ -142,7 +142,7 @@ fn state_in_the_table_applies_only_while_the_backend_is_leaving() {
                 backend.withdrawal = BackendWithdrawal::new(state, DrainTerms::default());
             });
             for is_leaving in [false, true, false] {
-                group.backends[0].withdrawal.leaving.set(is_leaving);
+                group.backends()[0].withdrawal.leaving.set(is_leaving);
                 let picked = pick(&group, &mut seeded(1), &ask);
                 assert_eq!(picked.is_err(), is_leaving, "{policy:?}");
                 let stays = sticky_allowed(&group, BackendIndex(0), &ask);
@@ -153,27 +153,21 @@ fn state_in_the_table_applies_only_while_the_backend_is_leaving() {
 }
 
 #[test]
-fn leaving_backend_is_the_last_resort_until_panic_mode_or_fail_open_can_begin() {
+fn leaving_backend_is_the_last_resort_until_fail_open_can_begin() {
     let ask = PickRequest::new(&AttemptedBackends::NONE, 0);
-    for fails_open in [false, true] {
-        let mut group = changed(PolicyKind::RoundRobin, &[1, 1], |index, backend| {
-            backend.withdrawal.state = [BackendState::Drain, BackendState::Ready][index as usize];
-            backend.withdrawal.leaving = LeavingMark::new(backend.withdrawal.state);
-            backend.withdrawal.leaving.set(true);
-        });
-        if fails_open {
-            Arc::make_mut(&mut Arc::make_mut(&mut group.config).check).fail_open = true;
-        } else {
-            Arc::make_mut(&mut group.outlier).panic_threshold = 50;
-        }
-        assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(1)));
-        let mut tried = AttemptedBackends::NONE;
-        tried.insert(BackendIndex(1));
-        let retry = PickRequest::new(&tried, 0);
-        assert_eq!(pick(&group, &mut seeded(1), &retry), Err(NoPick::Nobody));
-        group.backends[1].standing.eject();
-        assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(0)));
-    }
+    let mut group = changed(PolicyKind::RoundRobin, &[1, 1], |index, backend| {
+        backend.withdrawal.state = [BackendState::Drain, BackendState::Ready][index as usize];
+        backend.withdrawal.leaving = LeavingMark::new(backend.withdrawal.state);
+        backend.withdrawal.leaving.set(true);
+    });
+    Arc::make_mut(&mut Arc::make_mut(&mut group.parts_mut().config).check).fail_open = true;
+    assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(1)));
+    let mut tried = AttemptedBackends::NONE;
+    tried.insert(BackendIndex(1));
+    let retry = PickRequest::new(&tried, 0);
+    assert_eq!(pick(&group, &mut seeded(1), &retry), Err(NoPick::Nobody));
+    group.backends()[1].standing.set_ejected(true);
+    assert_eq!(pick(&group, &mut seeded(1), &ask), Ok(BackendIndex(0)));
 }
 
 /// Callers pick until there is no further backend.
@@ -211,17 +205,14 @@ fn sticky_client_leaves_an_ejected_backend_but_not_a_draining_one() {
         )
     };
     assert!(stays());
-    group.backends[0].standing.eject();
+    group.backends()[0].standing.set_ejected(true);
     assert!(!stays());
-    group.standing.set_panicking(true);
-    assert!(stays(), "in panic mode no backend is better");
-    group.standing.set_panicking(false);
-    group.backends[0].standing.readmit();
+    group.backends()[0].standing.readmit();
     let standing = Availability {
         capacity: Some(1),
         ..Availability::default()
     };
-    group.backends[0].standing.set(standing);
+    group.backends()[0].standing.set(standing);
     assert!(stays());
     load(&group, 0, 1);
     assert!(!stays());
@@ -233,7 +224,7 @@ fn sticky_client_by_address_keeps_one_substitute_while_its_backend_is_away() {
         backend.limits.requests_max = Some(1);
     });
     let placements = &mut PlacementCache::default();
-    group.sticky = Some(Sticky::by_source(&group.backends, placements));
+    group.parts_mut().placement.sticky = Some(Sticky::by_source(group.backends(), placements));
     let affinity = affinity_of_client(&group, Some([10, 0, 0, 7].into()));
     let ask = PickRequest::new(&AttemptedBackends::NONE, 0);
     let serve = || sticky_pick(&group, &affinity, &ask).unwrap();
@@ -242,7 +233,7 @@ fn sticky_client_by_address_keeps_one_substitute_while_its_backend_is_away() {
     let mut seen = vec![own];
     // The first is down, its substitute in maintenance, and the next one is only full.
     for reason in 0..3 {
-        let backend = &group.backends[seen[reason].index()];
+        let backend = &group.backends()[seen[reason].index()];
         let permit = match reason {
             2 => backend.take_request().unwrap(),
             _ => None,
@@ -258,7 +249,7 @@ fn sticky_client_by_address_keeps_one_substitute_while_its_backend_is_away() {
         seen.push(substitute);
         drop(permit);
     }
-    group.backends[own.index()]
+    group.backends()[own.index()]
         .standing
         .set(Availability::default());
     assert_eq!(serve(), own);

@@ -73,7 +73,7 @@ fn backend_of_weight_zero_is_never_picked() {
 fn policy_reports_whether_weights_were_scaled() {
     let scaled = |weights: &[u16]| {
         weighted(PolicyKind::RoundRobin, weights)
-            .policy
+            .policy()
             .has_scaled_weights()
     };
     assert!(scaled(&[65535, 2]));

@@ -28,7 +28,9 @@ fn node_keeps_what_its_zone_can_take_and_gives_the_rest_to_those_with_room() {
         for kind in [PolicyKind::Adaptive, PolicyKind::RoundRobin] {
             let group = zoned(kind, zones);
             let ids = ["a", "b", "c"].map(ZoneId::new);
-            group.divide_among_zones(ids[0], &ids.into_iter().zip(requests).collect());
+            group
+                .zones()
+                .divide(ids[0], &ids.into_iter().zip(requests).collect());
             let counts = counts(&group, &picks(&group, &mut seeded(1), 5000));
             for (count, percent) in counts.iter().zip(percents) {
                 assert!(count.abs_diff(50 * percent) < 120, "{zones}: {counts:?}");
@@ -40,12 +42,12 @@ fn node_keeps_what_its_zone_can_take_and_gives_the_rest_to_those_with_room() {
 #[test]
 fn request_waits_only_if_all_zones_are_full() {
     let group = zoned(PolicyKind::Adaptive, "abc");
-    group.divide_among_zones(ZoneId::new("a"), &BTreeMap::new());
+    group.zones().divide(ZoneId::new("a"), &BTreeMap::new());
     let mut state = seeded(1);
     let mut permits = Vec::new();
     for _ in 0..3 {
         let index = one(&group, &mut state, &AttemptedBackends::NONE).unwrap();
-        permits.push(group.backends[index.index()].take_request().unwrap());
+        permits.push(group.backends()[index.index()].take_request().unwrap());
     }
     assert_eq!(
         one(&group, &mut state, &AttemptedBackends::NONE),

@@ -1,6 +1,7 @@
 //! Situations in which a backend must lose its traffic, and similar ones in which it must not.
 
 use weir_fixtures::simulated::SeededRng;
+use weir_planner::explain::Eligibility;
 use weir_telemetry::traffic::Reading;
 
 use super::clients::{Call, Shape, Visit};
@@ -46,8 +47,8 @@ fn hung_backend_is_probed_at_no_cost_and_returns_when_it_responds() {
     );
     assert!(node.percent(20 * SECOND..25 * SECOND, |visit| visit.backend == Some(0)) > 30.0);
     assert_eq!(
-        Vec::from_iter(node.avoided),
-        ["it does not respond to requests that other backends serve"]
+        Vec::from_iter(node.impaired),
+        ["ejected: it does not respond to requests that other backends serve"]
     );
 }
 
@@ -64,6 +65,8 @@ fn backend_whose_application_hangs_keeps_only_its_static_files() {
     let settled = 8 * SECOND..14 * SECOND;
     assert_eq!(node.percent(settled.clone(), Visit::is_served), 100.0);
     assert!(node.percent(settled, |visit| visit.backend == Some(0)) > 10.0);
+    assert_eq!(node.explain("/app"), Eligibility::Ejected);
+    assert_eq!(node.explain("/"), Eligibility::PartlyEjected);
 }
 
 /// Creates a node with three backends and `round_robin`, which speaks the protocol of `shape`.
@@ -106,7 +109,7 @@ fn quiet_streams_without_a_response_are_no_outage() {
         ..page(rng)
     });
     node.run_until(18 * SECOND);
-    assert_eq!((node.alarm, node.avoided.len()), (None, 0));
+    assert_eq!((node.alarm, node.impaired.len()), (None, 0));
 }
 
 #[test]
@@ -127,7 +130,7 @@ fn backend_whose_responses_stall_loses_its_traffic_until_it_completes_one() {
 }
 
 #[test]
-fn streams_that_their_clients_end_beside_quick_responses_suspend_nobody() {
+fn streams_that_their_clients_end_beside_quick_responses_eject_no_backend() {
     let mut node = node("");
     node.plan(8, SECOND..12 * SECOND, |rng| Call {
         path: "/events",
@@ -139,7 +142,7 @@ fn streams_that_their_clients_end_beside_quick_responses_suspend_nobody() {
         node.fail(backend, Failure::Hangs, "/events");
     }
     node.run_until(15 * SECOND);
-    assert_eq!((node.alarm, node.avoided.len()), (None, 0));
+    assert_eq!((node.alarm, node.impaired.len()), (None, 0));
     assert_eq!(
         node.reading()
             .since(&Reading::default())
@@ -307,4 +310,85 @@ fn url_that_has_never_responded_is_reported_if_its_clients_give_up() {
     });
     node.run_until(12 * SECOND);
     assert!(node.alarm.is_some());
+}
+
+#[test]
+fn site_that_hangs_everywhere_blames_no_backend() {
+    let letters = || 'a'..='y';
+    let paths = letters().flat_map(|site| ('a'..='f').map(move |page| format!("/{site}/{page}")));
+    let paths = Vec::from_iter(paths.map(|path| &*path.leak()));
+    let (broken, others) = paths.split_at(6);
+    // Its URLs either claim classes, or find all of them taken.
+    for first_request in [SECOND, 6 * SECOND] {
+        let mut node = node("");
+        node.plan(20, SECOND..25 * SECOND, |rng| Call {
+            path: others[rng.below(others.len() as u64) as usize],
+            ..page(rng)
+        });
+        node.plan(25, first_request..25 * SECOND, |rng| Call {
+            path: broken[rng.below(6) as usize],
+            ..page(rng)
+        });
+        node.run_until(10 * SECOND);
+        (0..3).for_each(|backend| node.fail(backend, Failure::Hangs, "/a/"));
+        node.run_until(25 * SECOND);
+        assert_eq!(node.impaired, [].into());
+    }
+}
+
+#[test]
+fn flood_at_one_backend_moves_no_session() {
+    let mut node = node(STICKY);
+    node.plan(20, SECOND..20 * SECOND, page);
+    node.plan(60, 5 * SECOND..20 * SECOND, |_| Call {
+        work: 800 * MILLI,
+        ..Call::page(1)
+    });
+    node.run_until(20 * SECOND);
+    assert!(node.percent(10 * SECOND..18 * SECOND, Visit::is_served) < 25.0);
+    assert_eq!(node.clients().moves, [].into());
+    assert!(!node.impaired.iter().any(|why| why.starts_with("ejected")));
+}
+
+#[test]
+fn rise_of_all_traffic_does_not_excuse_a_backend_that_hangs() {
+    let mut node = node("");
+    node.plan(6, SECOND..12 * SECOND, page);
+    node.plan(45, 12 * SECOND..26 * SECOND, page);
+    node.run_until(12 * SECOND);
+    node.servers[0].borrow_mut().pause_until(13 * SECOND);
+    node.run_until(13 * SECOND + 500 * MILLI);
+    node.fail(0, Failure::Hangs, "");
+    node.run_until(28 * SECOND);
+    let served = node.percent(20 * SECOND..26 * SECOND, Visit::is_served);
+    assert!(served >= 99.0, "{served}");
+}
+
+#[test]
+fn failing_backend_gets_only_probes_until_it_serves_one() {
+    let source = "sticky.source = true";
+    for (listener, keys, failure) in [
+        ("", "policy = 'adaptive'", Failure::HalfCloses),
+        ("", "policy = 'maglev'", Failure::Throws),
+        ("", source, Failure::Throws),
+        ("protocol = \"tcp\"", source, Failure::Refuses),
+    ] {
+        let group = format!(
+            "check = false\n{keys}\n{}",
+            backends(vec![String::new(); 3])
+        );
+        let mut node = Node::new(0, &load(&site(0, listener, &group)), &[16; 3]);
+        node.plan(20, 0..18 * SECOND, page);
+        node.fail(0, failure, "");
+        node.run_until(4 * SECOND);
+        let before = node.servers[0].borrow().requests;
+        node.run_until(10 * SECOND);
+        assert!(node.servers[0].borrow().requests <= before + 2, "{keys}");
+        node.fail(0, Failure::None, "");
+        node.run_until(19 * SECOND);
+        let served = node.percent(4 * SECOND..18 * SECOND, Visit::is_served);
+        assert_eq!(served, 100.0, "{keys}");
+        let used = node.backends_used(16 * SECOND..18 * SECOND);
+        assert!(used.contains(&0), "{keys}");
+    }
 }

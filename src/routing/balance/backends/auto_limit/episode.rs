@@ -1,0 +1,417 @@
+//! One episode of the limit, from the evidence of a queue until it is refuted or no longer needed.
+//!
+//! Until the queue is proved, the episode has a deadline that no traffic can extend. After that, a
+//! window stays small only while responses are later than those of a backend without a queue.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use weir_base::id::BackendSlot;
+use weir_state::LimitPhase;
+
+use super::detector::Evidence;
+use super::window::Window;
+use super::{SuspectClasses, late_after};
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass};
+
+/// The longest time until any backend has worked off its backlog.
+pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
+
+/// The longest time from then until the proof.
+const PROOF_MAX: Duration = Duration::from_secs(10);
+
+/// The limit ends when no request has waited for this long.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// This many quick responses in a row prove the queue. As many slow ones that have met no queue
+/// refute it.
+const VERDICT_LENGTH: usize = 3;
+
+/// A backend without room gets a request at most this often.
+const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// The size of a window at the proof.
+const INITIAL_SIZE: f32 = 2.0;
+
+pub(super) struct Episode {
+    evidence: Evidence,
+    phase: LimitPhase,
+    began: Duration,
+    deadline: Duration,
+    /// The classes that wait for the limit.
+    classes: ClassSet,
+    /// Those of them that have been late, and have had no prompt response since.
+    late: ClassSet,
+    times: [ClassTimes; CLASSES],
+    windows: BTreeMap<BackendSlot, Window>,
+    /// The window with which every other backend begins. `None` if those are not limited.
+    others: Option<Window>,
+    /// The number of the newest request.
+    newest: u64,
+    /// The requests that have met no queue since the last quick response, with the time from which
+    /// each is slow.
+    checks: Vec<(SentRequest, Duration)>,
+    /// The number of quick responses since the last slow check.
+    quick: usize,
+    /// When the request was sent that has made these enough for a proof.
+    proof_sent: Option<Duration>,
+}
+
+/// The response times of a class without a queue, as far as they are known.
+#[derive(Clone, Copy)]
+struct ClassTimes {
+    /// Before the episode.
+    usual: Option<Duration>,
+    /// Lately.
+    base: Option<Duration>,
+}
+
+/// A request that was sent under the limit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentRequest {
+    pub(super) backend: BackendSlot,
+    class: UrlClass,
+    number: u64,
+    met_no_queue: bool,
+}
+
+/// Why an episode is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Conclusion {
+    /// The backends were slow without a queue, or did not show in time that they had one.
+    Refuted,
+    Recovered,
+}
+
+impl Episode {
+    /// Begins an episode for one `backend`, or else for all.
+    pub(super) fn new(
+        evidence: Evidence,
+        phase: LimitPhase,
+        backend: Option<BackendSlot>,
+        usual_time: impl Fn(UrlClass) -> Option<Duration>,
+        now: Duration,
+    ) -> Episode {
+        let usual: [_; CLASSES] = std::array::from_fn(|index| usual_time((index as u64).into()));
+        // The delay would have made the others late, so until it does, they bypass the queue.
+        let may_hide_delay = |class: &UrlClass| {
+            usual[class.index()].is_none_or(|usual| late_after(usual) > evidence.delay)
+        };
+        let mut episode = Episode {
+            evidence,
+            phase,
+            began: now,
+            deadline: now + DRAIN_MAX,
+            classes: ClassSet::ALL.iter().filter(may_hide_delay).collect(),
+            late: ClassSet::default(),
+            times: usual.map(|usual| ClassTimes { usual, base: usual }),
+            windows: BTreeMap::new(),
+            others: None,
+            // So the requests of an earlier episode have lower numbers.
+            newest: now.as_nanos() as u64,
+            checks: Vec::new(),
+            quick: 0,
+            proof_sent: None,
+        };
+        episode.cover(backend);
+        episode
+    }
+
+    /// Continues the episode of a previous process, whose backends had windows of this `size`.
+    pub(super) fn resume(
+        evidence: Evidence,
+        classes: ClassSet,
+        size: f32,
+        now: Duration,
+    ) -> Episode {
+        Episode {
+            classes,
+            others: Some(Window::resume(size)),
+            deadline: now + IDLE_MAX,
+            ..Episode::new(evidence, LimitPhase::Limiting, None, |_| None, now)
+        }
+    }
+
+    pub(super) fn phase(&self) -> LimitPhase {
+        self.phase
+    }
+
+    pub(super) fn evidence(&self) -> Evidence {
+        self.evidence
+    }
+
+    pub(super) fn classes(&self) -> ClassSet {
+        self.classes
+    }
+
+    /// Returns the classes that may be what keeps the workers busy, once the queue is proved.
+    pub(super) fn suspects(&self) -> Option<SuspectClasses> {
+        let base = |class: UrlClass| self.times[class.index()].base;
+        let quickest = self.late.iter().filter_map(base).min();
+        let costly = self.classes.iter().filter(|class| {
+            base(*class)
+                .zip(quickest)
+                .is_some_and(|(own, quickest)| own > 3 * quickest)
+        });
+        self.is_proved().then(|| SuspectClasses {
+            late: self.late,
+            costly: costly.collect(),
+        })
+    }
+
+    /// Returns the sum of the windows.
+    pub(super) fn size(&self) -> usize {
+        let windows = self.windows.values();
+        windows.map(|window| window.size(self.is_proved())).sum()
+    }
+
+    /// Applies the limit to one more backend, or to all.
+    pub(super) fn cover(&mut self, backend: Option<BackendSlot>) {
+        match backend {
+            Some(backend) => {
+                _ = self
+                    .windows
+                    .entry(backend)
+                    .or_insert(Window::new(INITIAL_SIZE))
+            }
+            None => _ = self.others.get_or_insert(Window::new(INITIAL_SIZE)),
+        }
+    }
+
+    pub(super) fn add_late_classes(&mut self, classes: ClassSet) {
+        self.late = self.late.union(classes);
+        self.classes = self.classes.union(classes);
+    }
+
+    /// Reports whether a backend is the one that a test compares with the others.
+    pub(super) fn tests(&self, backend: BackendSlot) -> bool {
+        self.phase == LimitPhase::Testing && self.covers(backend)
+    }
+
+    /// Reports whether a backend may still work on the requests from before the limit.
+    pub(super) fn is_draining(&self, backend: BackendSlot) -> bool {
+        self.covers(backend) && !self.windows.get(&backend).is_some_and(Window::is_drained)
+    }
+
+    /// Reports whether a backlog is the likely reason if a backend is silent while others respond.
+    pub(super) fn has_backlog(&self, backend: BackendSlot, now: Duration) -> bool {
+        (self.phase == LimitPhase::Testing || self.is_draining(backend))
+            && now < self.began + DRAIN_MAX
+    }
+
+    pub(super) fn has_room(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
+        let is_useless = self.tests(backend) && self.quick_time(class).is_none();
+        !is_useless && self.room(backend, now) > 0
+    }
+
+    /// Returns how many more requests a backend may get, or 1 if it has no window.
+    pub(super) fn room(&self, backend: BackendSlot, now: Duration) -> usize {
+        let window = self.windows.get(&backend);
+        window.map_or(1, |window| window.room(self.is_proved(), now))
+    }
+
+    pub(super) fn total_room(&self, now: Duration) -> usize {
+        let windows = self.windows.values();
+        windows
+            .map(|window| window.room(self.is_proved(), now))
+            .sum()
+    }
+
+    /// Counts a request. Returns `None` if the limit does not apply to it.
+    pub(super) fn send(
+        &mut self,
+        backend: BackendSlot,
+        class: UrlClass,
+        now: Duration,
+    ) -> Option<SentRequest> {
+        if !self.classes.contains(class) {
+            return None;
+        }
+        let is_proved = self.is_proved();
+        let base = self.times[class.index()].base.unwrap_or_default();
+        let window = match self.windows.entry(backend) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(self.others.clone()?),
+        };
+        // Before the proof, only a few probes can be ahead of it.
+        let met_no_queue = window.is_drained() && (window.is_empty() || !is_proved);
+        self.newest += 1;
+        window.push(
+            self.newest,
+            PROBE_INTERVAL_MIN.max(2 * base),
+            is_proved,
+            now,
+        );
+        let request = SentRequest {
+            backend,
+            class,
+            number: self.newest,
+            met_no_queue,
+        };
+        if met_no_queue && let Some(time) = self.quick_time(class) {
+            self.checks.push((request, now + time));
+        }
+        Some(request)
+    }
+
+    /// Records that a request has ended without a response that needed a worker.
+    pub(super) fn withdraw(&mut self, request: SentRequest, now: Duration) {
+        if let Some(window) = self.windows.get_mut(&request.backend) {
+            window.withdraw(request.number);
+        }
+        self.checks
+            .retain(|(check, end)| check.number != request.number || *end <= now);
+    }
+
+    pub(super) fn record_response(&mut self, request: SentRequest, took: Duration, now: Duration) {
+        if request.number <= self.began.as_nanos() as u64 {
+            return;
+        }
+        if !self.is_proved() {
+            self.deadline = self.deadline.min(now + PROOF_MAX);
+            if self.is_draining(request.backend)
+                && self.quick_time(request.class).is_some()
+                && let Some(usual) = self.times[request.class.index()].usual
+            {
+                // It has waited behind the whole backlog, which the evidence may have understated.
+                self.evidence.delay = self.evidence.delay.max(took.saturating_sub(usual));
+            }
+        }
+        if self
+            .quick_time(request.class)
+            .is_some_and(|time| took < time)
+        {
+            self.count_quick(now.saturating_sub(took), now);
+        }
+        let usual = self.times[request.class.index()].usual;
+        if usual.is_some_and(|usual| took <= late_after(usual)) {
+            self.late = self.late.without(request.class);
+        }
+        self.adjust(request, took);
+    }
+
+    /// Compares the backend of a test with the others, whose newest late request was sent at
+    /// `late_sent`. The test succeeds if it was quick while they were late, and is pointless once
+    /// they respond promptly.
+    pub(super) fn compare(&mut self, late_sent: Option<Duration>, now: Duration) {
+        if self.phase != LimitPhase::Testing {
+            return;
+        }
+        let Some(late_sent) = late_sent else {
+            return self.cancel();
+        };
+        if self.proof_sent.is_some_and(|sent| sent <= late_sent) {
+            self.cover(None);
+            self.begin_limiting(now);
+        }
+    }
+
+    /// Records that a request waits for the limit.
+    pub(super) fn note_waiting(&mut self, now: Duration) {
+        if self.is_proved() {
+            self.deadline = self.deadline.max(now + IDLE_MAX);
+        }
+    }
+
+    pub(super) fn cancel(&mut self) {
+        self.deadline = Duration::ZERO;
+    }
+
+    /// Returns why the episode is over, if it is.
+    pub(super) fn conclusion(&self, now: Duration) -> Option<Conclusion> {
+        let is_expired = now >= self.deadline;
+        if self.is_refuted(now) || is_expired && !self.is_proved() {
+            Some(Conclusion::Refuted)
+        } else {
+            is_expired.then_some(Conclusion::Recovered)
+        }
+    }
+
+    fn is_proved(&self) -> bool {
+        self.phase == LimitPhase::Limiting
+    }
+
+    fn covers(&self, backend: BackendSlot) -> bool {
+        self.others.is_some() || self.windows.contains_key(&backend)
+    }
+
+    /// Returns the class of each check that has been slow.
+    fn slow_checks(&self, now: Duration) -> impl Iterator<Item = UrlClass> {
+        let slow = self.checks.iter().filter(move |(_, end)| *end <= now);
+        slow.map(|(request, _)| request.class)
+    }
+
+    /// The slow checks must be of several classes if several were late, because one that has become
+    /// slow by itself may be what fills the backends.
+    fn is_refuted(&self, now: Duration) -> bool {
+        if self.slow_checks(now).count() < VERDICT_LENGTH {
+            return false;
+        }
+        let slow: ClassSet = self.slow_checks(now).collect();
+        let telling = self
+            .late
+            .iter()
+            .filter(|class| self.quick_time(*class).is_some());
+        slow.iter().count() >= telling.count().min(VERDICT_LENGTH)
+    }
+
+    fn count_quick(&mut self, sent: Duration, now: Duration) {
+        if self.slow_checks(now).next().is_some() {
+            self.quick = 0;
+        }
+        self.checks.clear();
+        self.quick += 1;
+        if self.quick < VERDICT_LENGTH {
+            return;
+        }
+        self.proof_sent.get_or_insert(sent);
+        if self.phase == LimitPhase::Draining {
+            self.begin_limiting(now);
+        }
+    }
+
+    fn begin_limiting(&mut self, now: Duration) {
+        self.phase = LimitPhase::Limiting;
+        self.deadline = now + IDLE_MAX;
+    }
+
+    /// Acknowledges a request, and resizes the window of its backend.
+    fn adjust(&mut self, request: SentRequest, took: Duration) {
+        let is_proved = self.is_proved();
+        let Some(window) = self.windows.get_mut(&request.backend) else {
+            return;
+        };
+        let Some(acknowledgement) = window.acknowledge(request.number) else {
+            return;
+        };
+        let base = self.times[request.class.index()].base.get_or_insert(took);
+        // Other nodes may fill the queue, so the base rises only if the window cannot shrink.
+        if request.met_no_queue && (took < *base || window.size(true) == 1) {
+            *base = (*base + took) / 2;
+        }
+        if !is_proved {
+            return;
+        }
+        // A small window tolerates a longer queue, or the node with the lowest base would starve
+        // (Kumar et al., "Swift", 2020).
+        let tolerance = self
+            .evidence
+            .patience
+            .div_f32(4.0 * (window.size(true) as f32).sqrt());
+        let lateness = took.div_duration_f32(*base * 3 / 2 + tolerance);
+        if lateness > 1.0 {
+            window.decrease(lateness, request.number, self.newest);
+        } else {
+            window.increase(acknowledgement);
+        }
+    }
+
+    /// Returns the time within which a response shows that the delay has gone. `None` if the delay
+    /// is too small to show in the response times of this class.
+    fn quick_time(&self, class: UrlClass) -> Option<Duration> {
+        let usual = self.times[class.index()].usual?;
+        let delay = self.evidence.delay;
+        (class == self.evidence.class || usual < delay / 2).then(|| 2 * usual + delay / 4)
+    }
+}

@@ -1,0 +1,197 @@
+//! The evidence and the episode of one group. It has no lock and reads no clock.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::time::Duration;
+
+use weir_base::id::BackendSlot;
+use weir_state::LimitPhase;
+
+use super::ResponseWait;
+use super::detector::{Detector, Evidence};
+use super::episode::{Conclusion, Episode};
+use crate::backends::judgement::ClassSet;
+use crate::table::Group;
+
+/// The time between two tests.
+const TEST_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct LimitState {
+    /// The time of the latest event.
+    now: Duration,
+    /// One for the group, or one for each backend if its requests can go to no other.
+    detectors: BTreeMap<Option<BackendSlot>, Detector>,
+    episode: Option<Box<Episode>>,
+    next_test: Duration,
+    /// The name of the group, once the limit has been logged.
+    logged_as: Option<Arc<str>>,
+}
+
+impl LimitState {
+    pub(super) fn now(&self) -> Duration {
+        self.now
+    }
+
+    pub(super) fn episode(&self) -> Option<&Episode> {
+        self.episode.as_deref()
+    }
+
+    pub(super) fn episode_mut(&mut self) -> Option<&mut Episode> {
+        self.episode.as_deref_mut()
+    }
+
+    pub(super) fn set_episode(&mut self, episode: Episode) {
+        self.episode = Some(Box::new(episode));
+    }
+
+    /// Returns the classes whose prompt responses must be recorded.
+    pub(super) fn watched(&self) -> ClassSet {
+        let watched = self.detectors.values().map(Detector::watched);
+        watched.fold(ClassSet::default(), ClassSet::union)
+    }
+
+    /// Returns the evidence of a growing queue.
+    pub(super) fn growing_queue(&self) -> Option<Evidence> {
+        self.detectors
+            .values()
+            .filter_map(Detector::evidence)
+            .find(|evidence| evidence.has_grown)
+    }
+
+    /// Reports whether the response to an abandoned request could show a growing delay.
+    pub(super) fn awaits_response(&self, sample: &ResponseWait) -> bool {
+        let detector = self.detectors.get(&sample.scope());
+        detector.is_some_and(Detector::awaits_responses)
+    }
+
+    /// Lets time pass. Returns true if that has ended the episode.
+    pub(super) fn advance(&mut self, now: Duration) -> bool {
+        // The clocks of workers differ a little. A larger step means that the time was set back.
+        if now + Duration::from_secs(2) < self.now {
+            *self = LimitState::default();
+            self.now = now;
+            return true;
+        }
+        if now.as_secs() > self.now.as_secs() {
+            self.detectors.retain(|_, detector| {
+                detector.expire(now);
+                !detector.is_empty()
+            });
+        }
+        self.now = self.now.max(now);
+        let Some(conclusion) = self
+            .episode()
+            .and_then(|episode| episode.conclusion(self.now))
+        else {
+            return false;
+        };
+        self.end_episode(conclusion);
+        true
+    }
+
+    /// Adds a response or a lost client to the evidence. Returns false if there is none left where
+    /// the sample comes from.
+    pub(super) fn record(&mut self, sample: &ResponseWait) -> bool {
+        // A test compares its backend with the others.
+        if self
+            .episode()
+            .is_some_and(|episode| episode.tests(sample.backend))
+        {
+            return true;
+        }
+        let mut entry = match self.detectors.entry(sample.scope()) {
+            Entry::Occupied(entry) => entry,
+            Entry::Vacant(entry) if sample.is_late() => entry.insert_entry(Detector::default()),
+            Entry::Vacant(_) => return true,
+        };
+        let detector = entry.get_mut();
+        detector.record(sample, self.now);
+        if let Some(episode) = &mut self.episode {
+            // One late request may be chance.
+            episode.add_late_classes(detector.late_classes(2));
+            episode.compare(detector.newest_late(episode.evidence().class), self.now);
+        }
+        if detector.is_empty() {
+            entry.remove();
+            return false;
+        }
+        true
+    }
+
+    /// Begins or widens an episode, if there is evidence where the `sample` comes from.
+    pub(super) fn act(&mut self, sample: &ResponseWait, group: &Group) {
+        let scope = sample.scope();
+        let Some(detector) = self.detectors.get(&scope) else {
+            return;
+        };
+        let Some(evidence) = detector.evidence() else {
+            return;
+        };
+        let has_grown = evidence.has_grown;
+        let may_test = scope.is_none() && self.now >= self.next_test;
+        let (phase, backend) = match &mut self.episode {
+            Some(episode) if episode.phase() != LimitPhase::Testing => {
+                if has_grown {
+                    episode.cover(scope);
+                }
+                return self.log_start(group);
+            }
+            Some(_) | None if has_grown => (LimitPhase::Draining, scope),
+            None if may_test => match spare_backend(group) {
+                Some(spare) => (LimitPhase::Testing, Some(spare)),
+                None => return,
+            },
+            Some(_) | None => return,
+        };
+        let usual_time = |class| {
+            let before = detector.usual_time(class);
+            before.or_else(|| group.history().usual_time(class))
+        };
+        let mut episode = Episode::new(evidence, phase, backend, usual_time, self.now);
+        episode.add_late_classes(detector.late_classes(1));
+        self.set_episode(episode);
+        self.log_start(group);
+    }
+
+    fn end_episode(&mut self, conclusion: Conclusion) {
+        let Some(episode) = self.episode.take() else {
+            return;
+        };
+        if episode.phase() == LimitPhase::Testing {
+            self.next_test = self.now + TEST_PAUSE;
+            return;
+        }
+        self.detectors.clear();
+        if let Some(name) = self.logged_as.take() {
+            let reason = match conclusion {
+                Conclusion::Refuted => "has not become quicker with few requests",
+                Conclusion::Recovered => "no longer holds requests back",
+            };
+            tracing::info!("group {name} {reason}: the adaptive limit has ended");
+        }
+    }
+
+    fn log_start(&mut self, group: &Group) {
+        if let Some(episode) = &self.episode
+            && episode.phase() != LimitPhase::Testing
+            && self.logged_as.is_none()
+        {
+            tracing::warn!(
+                "group {} is falling behind by {} ms: the adaptive limit has started; to turn it \
+                 off, remove requests_max = \"auto\"",
+                group.name(),
+                episode.evidence().delay.as_millis(),
+            );
+            self.logged_as = Some(Arc::clone(group.shared_name()));
+        }
+    }
+}
+
+/// Returns a backend whose requests others can take. All nodes choose the same.
+fn spare_backend(group: &Group) -> Option<BackendSlot> {
+    let mut backends = group.tiers().backends_in_use();
+    let first = backends.next()?;
+    backends.next().map(|_| first.slot)
+}

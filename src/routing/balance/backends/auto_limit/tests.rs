@@ -1,0 +1,163 @@
+//! The rules of the limit, one at a time. The scoreboard of the simulator shows what they gain.
+
+use super::detector::Detector;
+use super::episode::Conclusion;
+use super::*;
+
+const USUAL: Duration = Duration::from_millis(100);
+const FIRST: BackendSlot = BackendSlot(0);
+const SECOND: BackendSlot = BackendSlot(1);
+
+fn page() -> UrlClass {
+    UrlClass::from(0)
+}
+
+fn files() -> UrlClass {
+    UrlClass::from(1)
+}
+
+fn millis(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+fn response(client: u64, took: Duration) -> ResponseWait {
+    ResponseWait {
+        backend: FIRST,
+        has_affinity: false,
+        class: page(),
+        client: client.into(),
+        took,
+        has_response: true,
+        usual: Some(USUAL),
+        is_reliable: true,
+    }
+}
+
+/// Returns the detector after three seconds of responses, of which every fourth is abandoned by one
+/// of `lost` clients. `took` gives the milliseconds of each by its number.
+fn detector(lost: u64, took: impl Fn(u64) -> u64) -> Detector {
+    let mut detector = Detector::default();
+    for number in 0..120 {
+        let mut sample = response(100 + number, millis(took(number)));
+        if number % 4 == 3 {
+            sample.client = (number / 4 % lost).into();
+            sample.has_response = false;
+        }
+        detector.record(&sample, millis(10_000 + 25 * number));
+    }
+    detector
+}
+
+/// Returns an episode with a delay of two seconds that began at time zero.
+fn episode(phase: LimitPhase, backend: Option<BackendSlot>) -> Episode {
+    let evidence = Evidence {
+        class: page(),
+        usual: USUAL,
+        delay: millis(2000),
+        patience: millis(2400),
+        has_grown: true,
+    };
+    let usual = |class| Some(if class == files() { millis(2) } else { USUAL });
+    let mut episode = Episode::new(evidence, phase, backend, usual, Duration::ZERO);
+    episode.add_late_classes(ClassSet::default().with(page()));
+    episode
+}
+
+/// Has the first backend work off its backlog, and respond three times after this long.
+fn drain(episode: &mut Episode, took: Duration) -> Duration {
+    let mut now = Duration::ZERO;
+    for took in [millis(2000), took, took, took] {
+        let request = episode.send(FIRST, page(), now).unwrap();
+        now += took;
+        episode.record_response(request, took, now);
+    }
+    now
+}
+
+#[test]
+fn delay_has_grown_only_if_it_rises_more_than_once() {
+    let has_grown = |detector: Detector| detector.evidence().unwrap().has_grown;
+    assert!(has_grown(detector(3, |number| 400 + 20 * number)));
+    assert!(!has_grown(detector(3, |number| 3000 + 200 * (number % 7))));
+}
+
+#[test]
+fn evidence_needs_three_lost_clients_and_no_prompt_response() {
+    assert_eq!(detector(2, |number| 400 + 20 * number).evidence(), None);
+    let one_is_prompt = |number| {
+        if number == 116 {
+            100
+        } else {
+            400 + 20 * number
+        }
+    };
+    assert_eq!(detector(3, one_is_prompt).evidence(), None);
+}
+
+#[test]
+fn backend_gets_one_request_and_ever_rarer_probes_until_the_proof() {
+    let mut episode = episode(LimitPhase::Draining, None);
+    let sent: Vec<u64> = (0..12)
+        .filter(|second| {
+            let now = millis(1000 * second);
+            episode.has_room(FIRST, page(), now) && episode.send(FIRST, page(), now).is_some()
+        })
+        .collect();
+    assert_eq!(sent, [0, 1, 3, 7, 11]);
+    assert!(episode.send(FIRST, files(), millis(11_000)).is_none());
+    assert_eq!(episode.conclusion(DRAIN_MAX), Some(Conclusion::Refuted));
+}
+
+#[test]
+fn slow_responses_without_a_queue_refute_the_limit() {
+    let mut episode = episode(LimitPhase::Draining, None);
+    let now = drain(&mut episode, millis(2000));
+    assert_eq!(episode.conclusion(now), Some(Conclusion::Refuted));
+}
+
+#[test]
+fn one_slow_class_among_several_late_ones_refutes_nothing() {
+    let mut episode = episode(LimitPhase::Draining, None);
+    episode.add_late_classes(ClassSet::default().with(UrlClass::from(2)));
+    let now = drain(&mut episode, millis(2000));
+    assert_eq!(episode.conclusion(now), None);
+}
+
+#[test]
+fn response_acknowledges_earlier_polls_and_resizes_the_window() {
+    let mut episode = episode(LimitPhase::Draining, None);
+    let mut now = drain(&mut episode, USUAL);
+    assert_eq!(episode.phase(), LimitPhase::Limiting);
+    let mut rooms = Vec::new();
+    for took in [USUAL, USUAL, millis(500), USUAL] {
+        // Only the last request of each round gets a response.
+        let round = (0..episode.room(FIRST, now)).map(|_| episode.send(FIRST, page(), now));
+        let last = round.flatten().fold(None, |_, request| Some(request));
+        assert_eq!(episode.room(FIRST, now), 0);
+        now += took;
+        episode.record_response(last.unwrap(), took, now);
+        rooms.push(episode.room(FIRST, now));
+    }
+    assert_eq!(rooms, [4, 8, 5, 7]);
+    assert_eq!(episode.conclusion(now), None);
+    assert_eq!(
+        episode.conclusion(now + millis(5000)),
+        Some(Conclusion::Recovered)
+    );
+}
+
+#[test]
+fn test_succeeds_only_if_the_others_are_late_while_its_backend_is_quick() {
+    let mut episode = episode(LimitPhase::Testing, Some(FIRST));
+    assert!(episode.send(SECOND, page(), Duration::ZERO).is_none());
+    let now = drain(&mut episode, USUAL);
+    episode.compare(Some(millis(1000)), now);
+    assert_eq!(
+        episode.phase(),
+        LimitPhase::Testing,
+        "it may have been a pause"
+    );
+    episode.compare(Some(now), now + millis(2000));
+    assert_eq!(episode.phase(), LimitPhase::Limiting);
+    assert!(episode.send(SECOND, page(), now).is_some());
+}
