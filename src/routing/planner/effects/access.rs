@@ -102,11 +102,12 @@ fn listener_warnings(before: &Config, after: &Config) -> Vec<String> {
             let Some(new) = by_address.get(address) else {
                 return Some(format!("{owner} no longer accepts clients at {address}"));
             };
-            if old.tls.is_some() != new.tls.is_some()
+            if old.protocol != new.protocol
+                || old.tls.is_some() != new.tls.is_some()
                 || old.proxy_protocol_from.is_empty() != new.proxy_protocol_from.is_empty()
             {
                 return Some(format!(
-                    "{owner} expects another protocol, so its clients fail until they use that"
+                    "{owner} expects another protocol, so clients that do not use that one fail"
                 ));
             }
             if !old.trusted_proxies.is_empty() && new.trusted_proxies.is_empty() {

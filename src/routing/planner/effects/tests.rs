@@ -178,6 +178,16 @@ fn change_that_drops_a_host_or_a_restriction_gets_a_warning() {
 }
 
 #[test]
+fn change_of_the_protocol_of_a_listener_gets_a_warning() {
+    let before = GROUPS.replace("'web',", "'web', group = 'blue', protocol = 'tcp',");
+    let warnings = effects(&before, &before.replace("'tcp'", "'mqtt'")).warnings;
+    assert!(
+        warnings.concat().contains("another protocol"),
+        "{warnings:?}"
+    );
+}
+
+#[test]
 fn change_that_leads_around_a_restriction_gets_a_warning() {
     let direct = site("name = 's'\nhosts = '*.a'\ngroup = 'blue'\nallow = '::1'");
     let before = direct.replace("'web',", "'web', trusted_proxies = '::2',");
