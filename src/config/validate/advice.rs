@@ -121,7 +121,7 @@ fn redirect_hint(config: &Config) -> Option<String> {
     }
     let has_https = config.listeners.iter().any(|listener| {
         listener.tls.is_some()
-            || listener.protocol == Protocol::Tcp
+            || listener.protocol.is_relayed()
             || !listener.trusted_proxies.is_empty()
             || !listener.proxy_protocol_from.is_empty()
     });

@@ -162,9 +162,9 @@ impl ServerKeys {
             "send-proxy-v2-ssl" | "send-proxy-v2-ssl-cn" => {
                 report.different(
                     from,
-                    "weir's PROXY header has no details of the TLS connection",
+                    "weir's PROXY header also has the server name, and no cipher",
                 );
-                shared.set_text(Key::ProxyProtocol, "v2", from);
+                shared.set_text(Key::ProxyProtocol, "v2-tls", from);
             }
             "proto" | "alpn" => match words.value() {
                 "h2" => shared.set_text(Key::Protocol, "h2", from),
