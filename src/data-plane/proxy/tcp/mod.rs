@@ -10,6 +10,7 @@
 
 mod clean_end;
 mod half_closed;
+mod login;
 mod lost;
 pub(super) mod named_handshake;
 mod origin;
@@ -286,8 +287,11 @@ impl Relays {
                 _ => self.first_bytes(cx, id, segment),
             };
         };
-        if unlikely(relay.origin.waiting_hello().is_some()) {
-            return RelayStart::new(self, cx, id).negotiation_bytes(is_client, segment);
+        if unlikely(relay.origin.login_mut().is_some()) {
+            if relay.origin.waiting_hello().is_some() {
+                return RelayStart::new(self, cx, id).negotiation_bytes(is_client, segment);
+            }
+            login::observe(relay, cx, is_client, segment.bytes());
         }
         if let Some(mut closer) = unlikely(relay.closer(cx)) {
             let (count, step) = closer.forward(is_client, segment);
@@ -322,6 +326,9 @@ impl Relays {
         let Some(relay) = self.at_mut(id) else {
             return;
         };
+        if is_client {
+            login::client_left(relay, cx);
+        }
         if is_client
             && let Some(mut closer) = unlikely(relay.closer(cx))
             && closer.client_ended() == CloserStep::Abort
@@ -400,6 +407,7 @@ impl Relays {
             return;
         };
         let fault = if is_client {
+            login::client_left(relay, cx);
             Fault::ClientAborted
         } else if error == Errno::TIMEDOUT {
             Fault::UpstreamTimeout
@@ -534,7 +542,8 @@ impl Relays {
 
     /// Handles the deadline of an established connection to a backend.
     fn upstream_due<D: Driver>(&mut self, cx: &mut WorkerContext<D>, id: RelayId, upstream: Key) {
-        let Some(relay) = self.at(id) else { return };
+        let Some(relay) = self.at_mut(id) else { return };
+        login::due(relay);
         let Some(timeout) = half_closed::timeout(relay, &cx.conns) else {
             return self.end_if_finished(cx, id);
         };
@@ -848,6 +857,7 @@ impl Relay {
         let guard = AttemptGuard::for_connection(attempt);
         let sent = SentAttempt::new(guard, upstream, false, cx.conns.clock.now.micros);
         self.placement.begin_attempt(sent, cx.worker);
+        login::begin(self, cx);
         Some(upstream)
     }
 

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use weir_balance::backends::attempt::LoginProgress;
 use weir_balance::route::site::RoutePosition;
 
 use super::route::QueuedRelay;
@@ -50,6 +51,22 @@ impl Origin {
             Origin::Tcp(name) => name.as_deref(),
             Origin::Replying(_) | Origin::Tunnel(_) | Origin::Unrouted(_) => None,
         }
+    }
+
+    #[inline]
+    pub(super) fn startup_mut(&mut self) -> Option<&mut StartupState> {
+        let name = match self {
+            Origin::Queued(waiting) => &mut waiting.name,
+            Origin::Tcp(name) => name,
+            Origin::Replying(_) | Origin::Tunnel(_) | Origin::Unrouted(_) => return None,
+        };
+        name.as_mut()?.startup.as_deref_mut()
+    }
+
+    /// Returns the login of the client, until its backend has completed that.
+    #[inline]
+    pub(super) fn login_mut(&mut self) -> Option<&mut LoginProgress> {
+        self.startup_mut()?.login.as_mut()
     }
 
     /// Returns the place of the bytes that wait until the backend has agreed to TLS, if it has yet

@@ -30,7 +30,7 @@ use weir_telemetry::top::shard_keys::RoutedKey;
 use super::startup::{RelayStart, hold_hello};
 use super::target::{RelayTarget, Routing, TargetSearch, relay_destination};
 use super::view::ConnectionView;
-use super::{ConnectionName, Origin, Relay, RelayId, Relays};
+use super::{ConnectionName, Origin, Relay, RelayId, Relays, login};
 use crate::context::WorkerContext;
 use crate::journal::shard_keys::routed_key;
 use crate::transport::peer::Arrival;
@@ -268,6 +268,7 @@ impl Relays {
             }
             return;
         }
+        login::expect(relay, cx);
         loop {
             relay.find_affinity(cx);
             let group = relay.placement.group();
@@ -485,7 +486,10 @@ impl Relay {
         end: WaitEnd,
     ) {
         let now = cx.conns.clock.now;
-        if !first.is_empty() {
+        // Any number of logins may wait for the adaptive limit, so it must see their clients leave.
+        let profile = self.placement.attempts().profile();
+        let group = self.placement.group().filter(|_| ticket.is_some());
+        if !first.is_empty() && !group.is_some_and(|group| group.throttles(profile)) {
             cx.conns.pause_reading(self.client);
         }
         let name = self.origin.replace_name(None);
@@ -514,7 +518,7 @@ impl Relay {
 
     /// Gives the relay a claim if it has none, and passes that on to its ticket.
     #[cold]
-    fn find_claim<D: Driver>(&mut self, cx: &WorkerContext<D>) {
+    pub(super) fn find_claim<D: Driver>(&mut self, cx: &WorkerContext<D>) {
         if let (Some(group), None) = (self.placement.group(), self.placement.claim()) {
             let view = ConnectionView::routed(&cx.conns, self);
             let claim = group

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use weir_balance::backends::attempt::LoginProgress;
+use weir_balance::failure::FailureReason;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::key::Extracted;
 use weir_balance::route::sni::{ClientHello, HELLO_BYTES_MAX, read_client_hello};
@@ -35,6 +37,19 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const AGREED: &[u8] = b"S";
 const DECLINED: &[u8] = b"N";
 
+const INVALID: FailureReason = FailureReason::specific(
+    "its first message is not valid in the protocol of the listener",
+    "check the protocol of the listener, and whether the client expects TLS",
+);
+
+/// What becomes of a request for TLS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TlsReply {
+    Agree,
+    AskBackend,
+    Decline,
+}
+
 /// What an MQTT or PostgreSQL connection keeps of its beginning.
 #[derive(Default)]
 pub(crate) struct StartupState {
@@ -43,6 +58,8 @@ pub(crate) struct StartupState {
     /// Set if weir has agreed to TLS for the backend, which has yet to be asked. It has the bytes
     /// that wait for the reply of the backend.
     pub(super) hello: Option<Vec<u8>>,
+    /// Set from the first attempt until the backend has accepted or rejected the client.
+    pub(super) login: Option<LoginProgress>,
     session: Option<OpenSession>,
 }
 
@@ -86,12 +103,12 @@ impl<'w, D: Driver> RelayStart<'w, D> {
             Some(FirstMessage::Cancel(length)) => self.cancel(listener, &bytes[..length]),
             Some(FirstMessage::GssRequest) if is_plain => self.decline(),
             Some(FirstMessage::TlsRequest) if is_plain => match tls_reply(relay, cx, listener) {
-                Some(AGREED) => {
+                TlsReply::Agree => {
                     cx.conns.send_bytes(relay.client, AGREED);
                     relay.origin = Origin::Unrouted(received);
                 }
-                Some(_) => self.decline(),
-                None => relays.route(cx, self.id, bytes),
+                TlsReply::Decline => self.decline(),
+                TlsReply::AskBackend => relays.route(cx, self.id, bytes),
             },
             // Bytes that came before the reply may be those of an attacker (CVE-2021-23214).
             Some(FirstMessage::Tls(offset)) if is_plain && known >= offset => {
@@ -102,7 +119,7 @@ impl<'w, D: Driver> RelayStart<'w, D> {
                     let timeout = tls.handshake_timeout.ticks();
                     cx.conns.set_deadline(relay.client, timeout);
                     cx.conns.add_tls(relay.client, hello);
-                } else if tls_reply(relay, cx, listener) == Some(DECLINED) {
+                } else if tls_reply(relay, cx, listener) == TlsReply::Decline {
                     // The client could name any key inside, even one that is held.
                     relays.reset(cx, self.id, Fault::Denied);
                 } else if read_client_hello(hello) == ClientHello::NeedMore {
@@ -141,6 +158,11 @@ impl<'w, D: Driver> RelayStart<'w, D> {
         let Some(dialect) = relay.dialect else {
             return relays.reset(cx, self.id, fault);
         };
+        if fault == Fault::ClientBadRequest {
+            let client = cx.conns.address(relay.client);
+            let rejected = &mut cx.listeners.rejected;
+            rejected.add_client(relay.listener, fault, INVALID, client, "");
+        }
         if let Some(waited) = relay.end_wait(cx) {
             cx.conns.give_back_all(waited.first);
         }
@@ -238,34 +260,32 @@ impl<'w, D: Driver> RelayStart<'w, D> {
     }
 }
 
-/// Returns weir's reply to a request for TLS; `None` if that is left to the backend.
-fn tls_reply<D: Driver>(
-    relay: &Relay,
-    cx: &WorkerContext<D>,
-    listener: &Listener,
-) -> Option<&'static [u8]> {
+fn tls_reply<D: Driver>(relay: &Relay, cx: &WorkerContext<D>, listener: &Listener) -> TlsReply {
     if listener.tls.is_some() || !listener.sites.is_empty() {
-        return Some(AGREED);
+        return TlsReply::Agree;
     }
     let table = relay.placement.table();
     let now = cx.conns.clock.now.unix_time();
-    let group = match listener.fallback.relay_to? {
-        Destination::Group(group) => group,
-        Destination::Shard(first) => {
+    let group = match listener.fallback.relay_to {
+        Some(Destination::Group(group)) => Some(group),
+        Some(Destination::Shard(first)) => {
             let mut view = ConnectionView::new(&cx.conns, relay, Extracted::Unread, None);
             if table.follow(first, &view, now).is_err() {
-                return Some(AGREED);
+                return TlsReply::Agree;
             }
             view.absent_key = Extracted::Unread;
             match table.follow(first, &view, now) {
-                Ok(found) => found.group.ok()?,
-                Err(_) => return Some(DECLINED),
+                Ok(found) => found.group.ok(),
+                Err(_) => return TlsReply::Decline,
             }
         }
-        Destination::Local => return None,
+        Some(Destination::Local) | None => None,
     };
-    let placement = table.group(group).placement();
-    placement.reads_startup().then_some(DECLINED)
+    if group.is_some_and(|group| table.group(group).placement().reads_startup()) {
+        TlsReply::Decline
+    } else {
+        TlsReply::AskBackend
+    }
 }
 
 fn begin_reply<D: Driver>(
@@ -296,7 +316,7 @@ pub(super) fn hold_hello<D: Driver>(
     cx.conns.give_back_all(std::mem::replace(first, request));
 }
 
-/// Records that the backend has accepted the connection, and frees what only routing needed.
+/// Records that the backend has accepted the connection.
 pub(super) fn backend_connected<D: Driver>(relay: &mut Relay, cx: &WorkerContext<D>) {
     relay.dialect = None;
     let table = relay.placement.table();
@@ -318,7 +338,18 @@ pub(super) fn backend_connected<D: Driver>(relay: &mut Relay, cx: &WorkerContext
         };
         startup.session = Some(listener.clients.sessions.add(client.ip(), target));
     }
-    if shard_name(table, relay.listener, name.site).is_none() {
+}
+
+/// Frees what only routing and the login have needed.
+pub(super) fn free_startup(relay: &mut Relay) {
+    let Origin::Tcp(Some(name)) = &mut relay.origin else {
+        return;
+    };
+    let Some(startup) = &mut name.startup else {
+        return;
+    };
+    startup.login = None;
+    if shard_name(relay.placement.table(), relay.listener, name.site).is_none() {
         startup.keys = None;
         if startup.session.is_none() && name.text.is_empty() && name.site.is_none() {
             relay.origin = Origin::Tcp(None);

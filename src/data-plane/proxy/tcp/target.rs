@@ -1,4 +1,4 @@
-//! Finds the group of a TCP connection, by what its client has sent and by one table.
+//! Finds the group of a TCP connection from the first bytes of its client.
 
 use weir_balance::admission::access::Denial;
 use weir_balance::backends::attempt::Affinity;

@@ -83,6 +83,7 @@ mod site;
 mod site_settings;
 mod slots;
 mod startup;
+mod storms;
 mod strangers;
 mod streams;
 mod timeouts;

@@ -166,7 +166,7 @@ fn assert_error(client: &Caller, state: &str) {
     assert_eq!(ending(client), Some(Ending::Finished));
 }
 
-fn connect_packet(version: u8, id: &str) -> Vec<u8> {
+pub(super) fn connect_packet(version: u8, id: &str) -> Vec<u8> {
     let properties: &[u8] = if version == 5 { &[0] } else { &[] };
     let length = [0, id.len() as u8];
     let flags = [version, 2, 0, 60];
@@ -181,7 +181,7 @@ fn connect_packet(version: u8, id: &str) -> Vec<u8> {
     [&[0x10, body.len() as u8], &body[..]].concat()
 }
 
-fn startup(database: &str) -> Vec<u8> {
+pub(super) fn startup(database: &str) -> Vec<u8> {
     let list = format!("user\0ann\0database\0{database}\0\0");
     [
         &[0, 0, 0, 8 + list.len() as u8, 0, 3, 0, 0],

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::backends::attempt::{
-    AbandonedWork, Affinity, Attempts, BackendPermits, HeldClaim,
+    AbandonedWork, Affinity, Attempts, BackendPermits, HeldClaim, LoginTarget,
 };
 use weir_balance::backends::breaker::Overflow;
 use weir_balance::backends::judgement::RequestProfile;
@@ -192,6 +192,18 @@ impl Placement {
         if let Some(claim) = unlikely(assignment.claim) {
             self.set_claim(claim);
         }
+    }
+
+    pub(crate) fn set_profile(&mut self, profile: RequestProfile) {
+        self.attempts.set_profile(profile);
+    }
+
+    pub(crate) fn login_target(&mut self) -> Option<LoginTarget<'_>> {
+        Some(LoginTarget {
+            group: self.table.group(self.group?),
+            backend: self.attempt.as_ref()?.backend(),
+            claim: held_claim(&mut self.rare),
+        })
     }
 
     pub(crate) fn prefer(&mut self, backend: BackendIndex) {
@@ -698,8 +710,9 @@ impl Placement {
             || self.reservation().is_some()
             || self.attempts.has_failed();
         let queue = group.queue();
-        // A connection may last long, so it is no loss if some clients do not wait for one.
-        let default_order = if pooled {
+        // A connection may last long, so it is no loss if some clients do not wait for one. But the
+        // adaptive limit counts only its login.
+        let default_order = if pooled || group.throttles(self.attempts.profile()) {
             QueueOrder::Auto
         } else {
             QueueOrder::Oldest

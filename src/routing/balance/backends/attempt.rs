@@ -25,6 +25,7 @@
 
 mod choice;
 mod guard;
+mod login;
 mod resets;
 
 use weir_base::cold::unlikely;
@@ -34,6 +35,7 @@ use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
 use self::choice::{by_long_connections, by_policy, within_windows};
 pub use self::guard::{AbandonedWork, AttemptGuard, HeldClaim};
+pub use self::login::{LoginProgress, LoginTarget};
 pub(crate) use self::resets::Substitute;
 use self::resets::{Resets, substitute};
 use super::judgement::{AttemptPurpose, EjectionFilter, RequestProfile};
@@ -177,7 +179,7 @@ pub struct Attempts {
     has_waited: bool,
     /// True if it may become a long connection, in a group that rebalances those.
     is_long: bool,
-    /// `None` for a relayed connection.
+    /// `None` for a relayed connection without a login.
     profile: Option<RequestProfile>,
 }
 
@@ -276,7 +278,7 @@ impl Attempts {
         attempt
     }
 
-    /// Records that these are the attempts of an HTTP request with this profile.
+    /// Records that these are the attempts of a request or a login with this profile.
     #[inline]
     pub fn set_profile(&mut self, profile: RequestProfile) {
         self.profile = Some(profile);

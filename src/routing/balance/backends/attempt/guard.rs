@@ -83,8 +83,8 @@ impl AttemptGuard {
         }
     }
 
-    /// Holds the permits of an attempt that awaits no response, and so counts neither for the
-    /// adaptive limit nor for the adaptive policy.
+    /// Holds the permits of an attempt that awaits no response, and so does not count for the
+    /// adaptive policy.
     #[must_use]
     pub fn for_connection(attempt: Attempt) -> Self {
         AttemptGuard {
@@ -159,19 +159,12 @@ impl AttemptGuard {
         if unlikely(status == 101) {
             progress.upgraded(group, self.backend, now_micros);
         }
-        if let Some(claim) = claim
-            && let Some(slot) = claim.slot.take()
+        // If a hedge has lost, the slot is at its backend.
+        if let Some(slot) = claim.and_then(|claim| claim.take_slot(group))
+            && slot.is_at(group.backends()[self.backend.index()].slot)
+            && needed_worker(group, profile.class, is_served, micros)
         {
-            // It holds no slot any more, so it must not put the other requests of its key behind.
-            if !group.queue().fairness.is_limited() {
-                claim.stop_counting();
-            }
-            // If a hedge has lost, the slot is at its backend.
-            if slot.is_at(group.backends()[self.backend.index()].slot)
-                && needed_worker(group, profile.class, is_served, micros)
-            {
-                slot.responded(micros, now_micros);
-            }
+            slot.responded(micros, now_micros);
         }
     }
 
@@ -317,6 +310,21 @@ impl HeldClaim {
         if self.in_flight.is_none() && !bypasses_limit {
             self.in_flight = Some(group.queue().waiting.count_in_flight(&self.claim));
         }
+    }
+
+    pub(super) fn has_slot(&self) -> bool {
+        self.slot.is_some()
+    }
+
+    /// Takes its slot under the adaptive limit. Without a fixed limit it then holds nothing, so it
+    /// no longer puts the other requests of its key behind.
+    #[inline]
+    pub(super) fn take_slot(&mut self, group: &Group) -> Option<LimitSlot> {
+        let slot = self.slot.take()?;
+        if !group.queue().fairness.is_limited() {
+            self.in_flight = None;
+        }
+        Some(slot)
     }
 
     /// Takes the count of its key, so that it can outlast the request.

@@ -485,8 +485,8 @@ impl Group {
         }
     }
 
-    /// Reports whether the adaptive limit applies to a request. A relayed connection has no
-    /// profile.
+    /// Reports whether the adaptive limit applies to a request. A relayed connection has a
+    /// profile only if it begins with a login.
     #[inline]
     #[must_use]
     pub fn throttles(&self, profile: Option<RequestProfile>) -> bool {

@@ -75,7 +75,12 @@ impl Window {
 
     /// Counts a request. Without a response, probes follow after one, two and four `interval`s.
     pub(super) fn push(&mut self, number: u64, interval: Duration, is_proved: bool, now: Duration) {
+        let had_room = self.room(is_proved, now) > 0;
         self.unacknowledged.push_back(number);
+        // Otherwise late answers to challenges could put off the next probe for good.
+        if !had_room {
+            return;
+        }
         let probes = self
             .unacknowledged
             .len()

@@ -18,7 +18,9 @@ use super::backlog::OverloadHistory;
 use super::classifier::ClassTable;
 use super::ejection::{Ejection, Measure};
 use super::flood::FloodDetector;
-use super::url_class::{CLASSES, ClassHistory, RequestProfile, UrlClass, WORK_MILLIS_MIN};
+use super::url_class::{
+    CLASSES, ClassHistory, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
+};
 
 /// Requests become misses once an earlier one has been without a response for this long. It is also
 /// the least time between two comparisons.
@@ -142,6 +144,26 @@ impl GroupHistory {
     /// Reports whether a class is known to get nearly all its responses in time.
     pub(crate) fn is_prompt(&self, class: UrlClass) -> bool {
         self.class(class).is_prompt()
+    }
+
+    /// Learns what is normal for a class of logins from one that has taken `micros`.
+    pub(crate) fn note_login(&self, class: UrlClass, micros: u64, now_micros: u64) {
+        let now = MilliStamp::from_micros(now_micros);
+        let class = self.class(class);
+        if class.begin_sample(now) {
+            let result = if micros / 1000 < class.overdue_millis().into() {
+                SampleResult::Hit
+            } else {
+                SampleResult::Overdue
+            };
+            class.end_sample(now, result);
+        }
+        class.observe_time(micros, now);
+    }
+
+    pub(crate) fn note_abandoned_login(&self, class: UrlClass, now_micros: u64) {
+        let now = MilliStamp::from_micros(now_micros);
+        self.class(class).note_abandoned(now);
     }
 
     pub(super) fn overload(&self) -> &OverloadHistory {

@@ -54,6 +54,17 @@ pub enum StartupField {
     User,
 }
 
+/// The meaning of bytes that a backend sends during a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LoginReply {
+    /// The backend waits for the client, as for a password.
+    Challenge,
+    /// The client is accepted or rejected, or the rest of the login cannot be seen.
+    Final,
+    /// More will follow.
+    Partial,
+}
+
 /// The protocol of a client, as far as its errors differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
@@ -95,6 +106,19 @@ impl Dialect {
             Dialect::Mqtt3 => mqtt::refusal_3(fault),
             Dialect::Mqtt5 => mqtt::refusal_5(fault),
             Dialect::Postgresql => postgresql::refusal(fault),
+        }
+    }
+}
+
+impl LoginReply {
+    /// Reads bytes that have arrived together. A message that is cut off ends the login early,
+    /// which costs only a measurement.
+    #[must_use]
+    pub fn read(protocol: Protocol, bytes: &[u8]) -> LoginReply {
+        if protocol == Protocol::Postgresql {
+            postgresql::read_reply(bytes)
+        } else {
+            mqtt::read_reply(bytes)
         }
     }
 }

@@ -3,10 +3,11 @@
 use weir_base::fault::Fault;
 use weir_config::Protocol;
 
-use super::{FirstMessage, STARTUP_BYTES_MAX, Startup};
+use super::{FirstMessage, LoginReply, STARTUP_BYTES_MAX, Startup};
 
 const CONNECT: u8 = 0x10;
 const CONNACK: u8 = 0x20;
+const AUTH: u8 = 0xF0;
 
 /// The flags of CONNECT.
 const RESERVED: u8 = 0x01;
@@ -51,6 +52,13 @@ pub(super) fn read(bytes: &[u8]) -> FirstMessage {
                 FirstMessage::Incomplete
             }
         }
+    }
+}
+
+pub(super) fn read_reply(bytes: &[u8]) -> LoginReply {
+    match bytes {
+        [AUTH, ..] => LoginReply::Challenge,
+        _ => LoginReply::Final,
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use weir_base::fault::Fault;
 use weir_config::Protocol;
 
-use super::{FirstMessage, Startup, TLS_HANDSHAKE};
+use super::{FirstMessage, LoginReply, Startup, TLS_HANDSHAKE};
 
 /// Length of `SSLRequest` and `GSSENCRequest`, and of the header of every first message.
 pub const REQUEST_BYTES: usize = 8;
@@ -21,6 +21,10 @@ const NAME_BYTES_MAX: usize = 63;
 const CANCEL: u32 = 1234 << 16 | 5678;
 const SSL: u32 = 1234 << 16 | 5679;
 const GSS: u32 = 1234 << 16 | 5680;
+
+/// The two `Authentication` messages that ask nothing of the client.
+const AUTHENTICATION_OK: u8 = 0;
+const SASL_FINAL: u8 = 12;
 
 pub(super) fn read(bytes: &[u8]) -> FirstMessage {
     let ([length, code, ..], _) = bytes.as_chunks() else {
@@ -85,6 +89,29 @@ pub(super) fn startup(database: &[u8], user: &[u8]) -> Startup {
         id: key(if database.is_empty() { user } else { database }),
         user: key(user),
     }
+}
+
+/// Reads the messages of a server, of which `ReadyForQuery` or an error is the last of a login.
+pub(super) fn read_reply(mut bytes: &[u8]) -> LoginReply {
+    // The server has declined a request for TLS.
+    if bytes == b"N" {
+        return LoginReply::Challenge;
+    }
+    while let Some((kind, rest)) = bytes.split_first() {
+        let Some((message, rest)) = rest
+            .first_chunk()
+            .and_then(|length| rest.split_at_checked(u32::from_be_bytes(*length) as usize))
+        else {
+            return LoginReply::Final;
+        };
+        match (kind, message.get(4..)) {
+            (b'R', Some([0, 0, 0, AUTHENTICATION_OK | SASL_FINAL, ..]))
+            | (b'K' | b'N' | b'S' | b'v', Some(_)) => bytes = rest,
+            (b'R', Some(_)) => return LoginReply::Challenge,
+            _ => return LoginReply::Final,
+        }
+    }
+    LoginReply::Partial
 }
 
 /// Returns an `ErrorResponse`.

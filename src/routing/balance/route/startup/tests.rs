@@ -123,13 +123,35 @@ fn cancel_goes_to_the_backends_of_open_sessions_at_a_limited_rate() {
 }
 
 #[test]
+fn login_ends_unless_the_backend_has_a_question_or_more_to_say() {
+    use LoginReply::{Challenge, Final, Partial};
+    for (bytes, expected) in [
+        (&b"R\0\0\0\x08\0\0\0\x03"[..], Challenge),
+        (b"N", Challenge),
+        (b"S", Final),
+        (b"R\0\0\0\x09\0\0\0\x0cvR\0\0\0\x08\0\0\0\0", Partial),
+        (b"S\0\0\0\x06\0\0Z\0\0\0\x05I", Final),
+        (b"E\0\0\0\x05\0", Final),
+        (b"S\0\0\0\0", Final),
+    ] {
+        let reply = LoginReply::read(Protocol::Postgresql, bytes);
+        assert_eq!(reply, expected, "{bytes:?}");
+    }
+    assert_eq!(LoginReply::read(Protocol::Mqtt, b"\xf0\0"), Challenge);
+    assert_eq!(LoginReply::read(Protocol::Mqtt, b"\x20\x02\0\x05"), Final);
+}
+
+#[test]
 fn fuzz_target_mqtt() {
     fuzz("mqtt", |data| assert_final(Dialect::Mqtt3, data));
 }
 
 #[test]
 fn fuzz_target_postgresql() {
-    fuzz("postgresql", |data| assert_final(Dialect::Postgresql, data));
+    fuzz("postgresql", |data| {
+        assert_final(Dialect::Postgresql, data);
+        _ = LoginReply::read(Protocol::Postgresql, data);
+    });
 }
 
 /// Checks that later bytes never change a result, unless the client had to wait for a reply.
