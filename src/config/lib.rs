@@ -78,6 +78,7 @@ pub use sections::listener::{
     DestinationRef, ForwardedHeaders, ListenerConfig, ListenerLimits, ListenerTimeouts,
     NodeAddress, PREVIOUS_NAMES_MAX, Protocol, Steering, TcpKeepalive,
 };
+pub use sections::network::{Country, NetworkConfig, NetworkEntry, NetworkFile, parse_networks};
 pub use sections::node::access_log::{
     AccessLog, AccessLogFormat, Facility, LogDestination, LogReceiver,
 };
@@ -105,8 +106,10 @@ pub use sections::rules::template::Template;
 pub use sections::rules::{
     HeaderLine, PathPart, PathReplacement, RequestRules, ResponseRules, TemplatePart, Variable,
 };
+pub use sections::shard::key_type::MistypedEntry;
 pub use sections::shard::map::{MapChanges, ShardMap};
 pub use sections::shard::moved::{MOVED_KEYS_MAX, MovedKey, ShardRebalance};
+pub use sections::shard::networks::NetworksEntry;
 pub use sections::shard::ranges::{Bound, KeyRange};
 pub use sections::shard::stateful::{CONVERSION_KEY, HOLDS_MAX, HoldConfig};
 pub use sections::shard::{
@@ -121,7 +124,7 @@ pub use sections::site::authentication::{
 pub use sections::site::certificate::SiteCertificate;
 pub use sections::site::compression::{Compression, ContentCoding};
 pub use sections::site::cors::{Cors, OriginPattern};
-pub use sections::site::defaults::{SITE_DEFAULTS, SiteDefaults};
+pub use sections::site::defaults::{InheritedAllow, SITE_DEFAULTS, SiteDefaults};
 pub use sections::site::identity::{IdentityHeaders, SharedIdentityHeaders, is_same_header};
 pub use sections::site::jwt::{ClaimHeader, JwtAuth, JwtIssuers};
 pub use sections::site::mirror::MirrorConfig;

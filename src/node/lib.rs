@@ -30,7 +30,7 @@ use weir_config::{
     AdminSocket, Config, ConfigErrors, IoChoice, ListenerConfig, LogFormat, Workers,
 };
 use weir_control::certificates::{CertificateReader, directory_warnings, host_certificates};
-use weir_control::discovery::files;
+use weir_control::discovery::{files, networks};
 use weir_control::interfaces::export;
 use weir_control::process::log_level;
 use weir_control::process::signals::ControlSignal;
@@ -203,9 +203,9 @@ fn report_failure(what: &str, why: &dyn std::fmt::Display, exit: Exit) -> Exit {
     exit
 }
 
-/// Returns all errors in the backends files.
+/// Returns all errors in the files of networks and backends.
 fn files_errors(config: &Config) -> Vec<String> {
-    let mut errors = Vec::new();
+    let mut errors = networks::errors(config);
     for path in config.backends_files() {
         match files::read(&path).result {
             Ok(members) => {

@@ -38,7 +38,8 @@ use crate::validate::own_interfaces::OwnInterfaces;
 use crate::validate::shard_chains::Chains;
 use crate::validate::table_space::TableSpace;
 use crate::validate::{
-    CERTIFICATES_MAX, GROUPS_MAX, SHARDS_MAX, SITES_MAX, certificates, sites, startup_keys,
+    CERTIFICATES_MAX, GROUPS_MAX, SHARDS_MAX, SITES_MAX, certificates, networks, sites,
+    startup_keys,
 };
 
 /// Maximum number of positions that removed sites, or removed groups, leave vacant. Beyond it
@@ -264,6 +265,9 @@ impl ChangedConfig<'_> {
         }
 
         if startup_keys::find(&self.config).is_some() {
+            return None;
+        }
+        if !shards.is_empty() && networks::find_unstable_rule(&self.config).is_some() {
             return None;
         }
         if reader.route_lookups > LOOKUPS_MAX || reader.has_warning(Place::UNCHANGED) {
@@ -589,6 +593,15 @@ impl ChangedConfig<'_> {
         if served.any(|(before, now)| (*before == 0) != (*now == 0)) {
             return None;
         }
+        // The warnings about the entries of a map need all of it.
+        let mut all = self.before.warnings.iter().chain(&new);
+        if all.any(|warning| {
+            let mut maps = changes.shards.iter().filter(|rule| rule.map.is_some());
+            warning.kind == ProblemKind::MistypedEntry
+                && maps.any(|changes| changes.rule.path.to_string() == warning.file)
+        }) {
+            return None;
+        }
         let mut warnings = Vec::clone(&self.before.warnings);
         if !warnings.is_empty() {
             for path in read {
@@ -675,8 +688,7 @@ fn read_shard(
 ) -> Option<ShardConfig> {
     let mut shard = ShardConfig::read(keys, None, reader)?;
     if let Some(changes) = &changes.map {
-        // Which keys a map may have depends on the number of values that are joined.
-        let before = before.filter(|before| before.key.len() == shard.key.len())?;
+        let before = before.filter(|before| before.has_same_keys(&shard))?;
         let map = before
             .function
             .map()?

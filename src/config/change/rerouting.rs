@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 use crate::validate::index::SitesByHost;
 use crate::{
-    Config, DestinationRef, HostPattern, ListenerConfig, RouteConfig, ShardRef, SiteConfig,
+    Config, DestinationRef, HostPattern, ListenerConfig, NetworkEntry, RouteAction, RouteConfig,
+    SiteConfig,
 };
 
 /// Requests whose course differs between two configurations.
@@ -39,27 +40,45 @@ struct CourseStep<'c> {
 }
 
 impl Config {
-    /// Returns the names of the rules from which a request can reach one of `targets`, and these.
+    /// Returns a network that has other keys than `before`, and decides which requests reach one
+    /// of these `rules`.
     #[must_use]
-    pub fn rules_before(&self, targets: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
-        let mut found = targets.clone();
-        let mut count = 0;
-        while count < found.len() {
-            count = found.len();
-            for rule in &self.shards {
-                let is_found = |next: &ShardRef| found.contains(&self.shard(*next).name);
-                if rule.next_rules().iter().any(is_found) {
-                    found.insert(Arc::clone(&rule.name));
+    pub fn changed_network(
+        &self,
+        before: &Config,
+        rules: &BTreeSet<Arc<str>>,
+    ) -> Option<&Arc<str>> {
+        if self.networks == before.networks {
+            return None;
+        }
+        let guarded = self.shards.iter().filter(|rule| rules.contains(&rule.name));
+        let mut deciding: HashSet<_> = guarded.flat_map(|rule| rule.named_networks()).collect();
+        for site in &self.sites {
+            let actions = site.routes.iter().flat_map(|route| &route.action);
+            let is_guarded = actions.chain(&site.action).any(|action| match action {
+                RouteAction::Shard(rule) => rules.contains(&self.shard(*rule).name),
+                _ => false,
+            });
+            if !is_guarded {
+                continue;
+            }
+            for route in &site.routes {
+                if site
+                    .route_action(route)
+                    .and_then(RouteAction::destination)
+                    .is_some()
+                {
+                    let excluded = route.not.iter().flat_map(|not| &not.client_address);
+                    let clients = route.client_address.iter().chain(excluded);
+                    deciding.extend(clients.filter_map(NetworkEntry::name));
                 }
             }
         }
-        found
-    }
-
-    #[must_use]
-    pub fn stateful_rules(&self) -> BTreeSet<Arc<str>> {
-        let rules = self.shards.iter().filter(|rule| rule.stateful);
-        rules.map(|rule| Arc::clone(&rule.name)).collect()
+        let mut networks = self.networks.iter();
+        let changed = networks.find(|network| {
+            deciding.contains(&network.name) && !before.networks.contains(network)
+        })?;
+        Some(&changed.name)
     }
 
     /// Reports whether a stateful rule may get requests that it did not get `before`.
@@ -75,6 +94,7 @@ impl Config {
         changed
             .filter_map(|at| self.shards.get(at))
             .any(|rule| !rule.stateful && rules.contains(&rule.name))
+            || self.changed_network(before, &rules).is_some()
             || !HostCourses::new(self, &identity)
                 .changed_since(&previous)
                 .is_empty()

@@ -46,13 +46,14 @@ everything else, such as addresses, references to groups, and rules that involve
 "#;
 
 /// The sections that most configurations have, which come first.
-const FIRST: [&str; 6] = [
+const FIRST: [&str; 7] = [
     "site",
     "site_defaults",
     "listener",
     "shard",
     "group",
     "certificate",
+    "network",
 ];
 
 /// Returns the reference of all keys, in Markdown.

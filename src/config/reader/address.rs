@@ -168,11 +168,16 @@ impl Network {
     /// belong to no larger network.
     #[must_use]
     pub fn covers(&self, other: &Network) -> bool {
-        if other.bits == 32 && other.address == UNIX_CLIENT.ip() {
+        if other.is_unix() {
             return self == other;
         }
         IpNet::new(self.address, self.bits)
             .is_ok_and(|own| self.bits <= other.bits && own.contains(&other.address))
+    }
+
+    /// Reports whether it stands for the clients of unix sockets.
+    pub(crate) fn is_unix(&self) -> bool {
+        self.bits == 32 && self.address == UNIX_CLIENT.ip()
     }
 }
 
@@ -278,6 +283,12 @@ pub(crate) fn network(text: &str) -> Result<Network, Complaint> {
         );
     }
     Ok(network)
+}
+
+/// Parses a network in a file. Unlike [`network`], it accepts 0.0.0.0/8, with which public block
+/// lists begin.
+pub(crate) fn listed_network(text: &str) -> Option<Network> {
+    prefix(text, "").ok().map(unmapped)
 }
 
 /// Returns a network of IPv4 addresses written as IPv6 (::ffff:10.0.0.0/104) as one of IPv4,

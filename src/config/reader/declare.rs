@@ -232,6 +232,9 @@ pub(crate) trait Field: Sized {
     /// Whether the value is the path of a file.
     const IS_PATH: bool = false;
 
+    /// The end of the fix for a list that has too many values.
+    const INSTEAD_OF_LONG_LIST: &'static str = "";
+
     /// Reads a value. Records an error and returns `None` if it is invalid.
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self>;
 
@@ -568,7 +571,8 @@ impl<T: Field + PartialEq> Field for Vec<T> {
         let distinct = reader.key().distinct;
         if let Some(max) = distinct.filter(|max| items.len() > *max) {
             let what = format!("too many values: {}", items.len());
-            reader.error(value.place, what, format!("write at most {max}"));
+            let fix = format!("write at most {max}{}", T::INSTEAD_OF_LONG_LIST);
+            reader.error(value.place, what, fix);
             return None;
         }
         let mut list = Vec::new();

@@ -41,7 +41,7 @@ pub struct Problem {
 /// The kinds of [`Problem`] that callers treat specially.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProblemKind {
-    /// No group, listener or shard rule has this name; another file may define it.
+    /// No group, listener, network or shard rule has this name; another file may define it.
     UnknownName {
         /// The key of the list that lacks the object, such as `group`.
         list: &'static str,
@@ -58,6 +58,8 @@ pub enum ProblemKind {
     ClosedRoute {
         owner: Arc<str>,
     },
+    /// An entry of a shard rule does not fit the type of its key.
+    MistypedEntry,
     /// Nothing uses the group with this name.
     UnusedGroup(String),
     /// Nothing uses the shard rule with this name.

@@ -1,5 +1,5 @@
 //! References to groups and shard rules. A file refers to them by name, the checked configuration
-//! by their position.
+//! by their position. Named networks keep their names.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,9 @@ pub struct ShardRef(pub usize);
 pub(crate) struct References<'v> {
     groups: KnownObjects<'v>,
     listeners: KnownObjects<'v>,
+    networks: KnownObjects<'v>,
     shards: KnownObjects<'v>,
+    has_geoip: bool,
 }
 
 /// The objects of one kind, and which of them are used. Invalid objects are included so that an
@@ -45,7 +47,9 @@ pub(crate) struct Positions {
     /// The groups that were made for the URLs of logins. No key can refer to them.
     pub login_groups: imbl::HashMap<Arc<str>, usize>,
     pub listeners: imbl::HashMap<Arc<str>, usize>,
+    pub networks: imbl::HashMap<Arc<str>, usize>,
     pub shards: imbl::HashMap<Arc<str>, usize>,
+    pub has_geoip: bool,
 }
 
 impl<'v> References<'v> {
@@ -53,7 +57,9 @@ impl<'v> References<'v> {
         References {
             groups: KnownObjects::from_list(root, "group"),
             listeners: KnownObjects::from_list(root, "listener"),
+            networks: KnownObjects::from_list(root, "network"),
             shards: KnownObjects::from_list(root, "shard"),
+            has_geoip: root.get("geoip").is_some(),
         }
     }
 
@@ -63,7 +69,9 @@ impl<'v> References<'v> {
             groups: self.groups.positions.clone(),
             login_groups: imbl::HashMap::new(),
             listeners: self.listeners.positions.clone(),
+            networks: self.networks.positions.clone(),
             shards: self.shards.positions.clone(),
+            has_geoip: self.has_geoip,
         }
     }
 }
@@ -74,7 +82,9 @@ impl From<Positions> for References<'_> {
         References {
             groups: KnownObjects::at(positions.groups),
             listeners: KnownObjects::at(positions.listeners),
+            networks: KnownObjects::at(positions.networks),
             shards: KnownObjects::at(positions.shards),
+            has_geoip: positions.has_geoip,
         }
     }
 }
@@ -156,7 +166,39 @@ pub(crate) fn unused_group(name: &str) -> String {
     format!("no site or listener uses group {name:?}")
 }
 
+/// Returns the name of a `[[network]]`, or notes that none has it.
+pub(crate) fn find_network(name: &str, place: Place, reader: &mut Reader<'_>) -> Option<Arc<str>> {
+    let known = &reader.references.networks;
+    if let Some((name, _)) = known.positions.get_key_value(name) {
+        return Some(Arc::clone(name));
+    }
+    let fix = match reader.nearest(name, known.names.iter().map(|(name, _)| *name)) {
+        Some(meant) => format!("write \"@{meant}\""),
+        None => format!("add a [[network]] with name = {name:?}"),
+    };
+    let what = format!("no network is named {name:?}");
+    let kind = ProblemKind::UnknownName {
+        list: "network",
+        name: name.to_owned(),
+    };
+    reader.error_of_kind(kind, place, what, fix);
+    None
+}
+
 impl Reader<'_> {
+    /// Notes an error unless the configuration has a database of countries.
+    pub(crate) fn require_geoip(&mut self, place: Place) {
+        if !self.references.has_geoip {
+            // As with a name, another file may have the key.
+            let kind = ProblemKind::UnknownName {
+                list: "geoip",
+                name: String::new(),
+            };
+            let fix = "add geoip = \"/var/lib/GeoIP/country.mmdb\" at the top level";
+            self.error_of_kind(kind, place, "needs geoip".to_owned(), fix);
+        }
+    }
+
     /// Warns about each group and shard rule that is not used.
     pub(crate) fn warn_unused(&mut self) {
         for (name, place) in self.references.groups.unused() {

@@ -32,6 +32,7 @@ const LOGIN_HOST: &str = "forward_auth.send_header with Host";
 const SEVERAL_ISSUERS: &str = "jwt with a list";
 const NO_AUDIENCE: &str = "jwt.audience = []";
 const WILDCARD_NAME: &str = "certificate.names with a wildcard";
+const COUNTRY_VARIABLE: &str = "{client_country}";
 /// 0.10 would let this hold expire, and add keys beside it.
 const CONVERSION: &str = "the conversion of a shard rule";
 
@@ -42,6 +43,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
     terms.extend([CONVERSION, LOGIN_HOST, SEVERAL_ISSUERS, NO_AUDIENCE].map(str::to_owned));
     terms.extend([NO_OUTLIER, SHORT_EJECTION, PROXY_WITH_TLS, WILDCARD_NAME].map(str::to_owned));
+    terms.insert(COUNTRY_VARIABLE.to_owned());
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -156,6 +158,10 @@ fn add_table(
     if section == "group.outlier" && has_short_ejection(table) {
         terms.insert(SHORT_EJECTION.to_owned());
     }
+    // A network may have no key but its name, which is in its path.
+    if section == "network" {
+        terms.insert(section.to_owned());
+    }
     add_widened_login_keys(section, table, terms);
     let mut names = list_at(table, "names").iter().filter_map(Value::as_str);
     if section == "certificate" && names.any(|name| name.starts_with('*')) {
@@ -223,6 +229,9 @@ fn add_value(key: &Key, path: &str, value: &Value, terms: &mut BTreeSet<String>)
         (Value::String(text), _) => {
             let word = key_words(key).find(|word| word == text);
             terms.extend(word.map(|word| word_term(path, word)));
+            if text.contains(COUNTRY_VARIABLE) {
+                terms.insert(COUNTRY_VARIABLE.to_owned());
+            }
         }
         _ => {}
     }

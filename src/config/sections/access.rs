@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use crate::reader::address::Network;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
+use crate::sections::network::NetworkEntry;
 
 /// Maximum number of comparisons for one list; further entries are not checked.
 const COMPARISONS_MAX: usize = 4096;
@@ -12,18 +12,16 @@ const COMPARISONS_MAX: usize = 4096;
 /// The lists of a listener, a site or a route.
 #[derive(Clone, Copy)]
 pub(crate) struct ClientLists<'a> {
-    pub(crate) allow: &'a [Network],
-    pub(crate) deny: &'a [Network],
+    pub(crate) allow: &'a [NetworkEntry],
+    pub(crate) deny: &'a [NetworkEntry],
 }
 
 impl ClientLists<'_> {
     /// Checks the lists of a section against each other.
     pub(crate) fn check(self, keys: &Value<'_>, reader: &mut Reader<'_>) {
         let lists = keys.get("allow").into_iter().chain(keys.get("deny"));
-        for value in lists.flat_map(Value::as_list) {
-            if let Some((what, fix)) = value.text().and_then(misleading) {
-                reader.doubt(value.place, what, fix);
-            }
+        for list in lists {
+            check_spelling(list.as_list(), reader);
         }
         if let Some(written) = keys.get("allow")
             && written.is_empty_list()
@@ -33,17 +31,21 @@ impl ClientLists<'_> {
             reader.doubt(written.place, "is empty, which admits all clients", fix);
         }
         if let Some(written) = keys.get("allow")
-            && let Some(all) = self.allow.iter().find(|allowed| allowed.bits == 0)
+            && let Some(all) = self.allow.iter().find(|allowed| allowed.is_everything())
             && self
                 .allow
                 .iter()
-                .any(|other| other.bits > 0 && all.covers(other))
+                .any(|other| !other.is_everything() && all.covers(other))
         {
             let what = format!("{all} admits all clients, not only those of the other entries");
             reader.doubt(written.place, what, "remove it, or the others");
         }
         self.check_within("its section", self.allow, keys, reader);
-        let all_count = self.deny.iter().filter(|denied| denied.bits == 0).count();
+        let all_count = self
+            .deny
+            .iter()
+            .filter(|denied| denied.is_everything())
+            .count();
         if let Some(written) = keys.get("deny")
             && self.allow.is_empty()
             && all_count > 0
@@ -62,7 +64,7 @@ impl ClientLists<'_> {
     pub(crate) fn check_within(
         self,
         owner: &str,
-        allow: &[Network],
+        allow: &[NetworkEntry],
         keys: &Value<'_>,
         reader: &mut Reader<'_>,
     ) {
@@ -71,25 +73,34 @@ impl ClientLists<'_> {
         };
         let count = COMPARISONS_MAX / (self.allow.len() + self.deny.len()).max(1);
         for network in allow.iter().take(count.max(1)) {
-            let covers = |other: &Network| other.covers(network);
-            let (what, fix) = if let Some(denied) = self.deny.iter().find(|other| covers(other)) {
-                (
-                    format!("{network} is never admitted: {owner} has {denied} in deny"),
-                    "deny wins over allow: remove that entry, and let an allow there keep \
+            let (what, fix) =
+                if let Some(denied) = self.deny.iter().find(|other| other.covers(network)) {
+                    (
+                        format!("{network} is never admitted: {owner} has {denied} in deny"),
+                        "deny wins over allow: remove that entry, and let an allow there keep \
                      the others out",
-                )
-            } else if !self.allow.is_empty() && !self.allow.iter().any(covers) {
-                (
-                    format!("{network} has clients that allow of {owner} keeps out"),
-                    "add it there: a client must pass its listener, its site and its route",
-                )
-            } else {
-                continue;
-            };
+                    )
+                } else if !self.allow.is_empty() && network.exceeds(self.allow) {
+                    (
+                        format!("{network} has clients that allow of {owner} keeps out"),
+                        "add it there: a client must pass its listener, its site and its route",
+                    )
+                } else {
+                    continue;
+                };
             if !reader.has_warning(written.place) {
                 reader.doubt(written.place, what, fix);
             }
             return;
+        }
+    }
+}
+
+/// Warns about each network that has more or fewer addresses than it seems to have.
+pub(super) fn check_spelling(networks: &[Value<'_>], reader: &mut Reader<'_>) {
+    for value in networks {
+        if let Some((what, fix)) = value.text().and_then(misleading) {
+            reader.doubt(value.place, what, fix);
         }
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod certificate;
 pub(crate) mod group;
 pub(crate) mod listener;
+pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod rate_limit;
 pub(crate) mod rules;
@@ -35,6 +36,7 @@ use certificate::CertificateConfig;
 use group::GroupConfig;
 use group::backend::BackendConfig;
 use listener::{ListenerConfig, NodeAddress};
+use network::{NetworkConfig, NetworkFile};
 use node::access_log::AccessLog;
 use node::acme::AcmeConfig;
 use node::admin::Admin;
@@ -59,10 +61,10 @@ section! {
     /// A checked configuration, with every default filled in and every name resolved.
     pub struct Config {
         /// Further files to read, relative to this one; a `*` in the last part of a path matches
-        /// anything. Their [[site]], [[listener]], [[shard]], [[group]] and [[certificate]]
-        /// sections are added to those of this file; every other key may be in one file only. In
-        /// all files, ${NAME} in a string is replaced by an environment variable, ${file:/PATH} by
-        /// the content of a file, and $${ stands for a plain ${.
+        /// anything. Their [[site]], [[listener]], [[shard]], [[group]], [[network]] and
+        /// [[certificate]] sections are added to those of this file; every other key may be in one
+        /// file only. In all files, ${NAME} in a string is replaced by an environment variable,
+        /// ${file:/PATH} by the content of a file, and $${ stands for a plain ${.
         include: Vec<Arc<str>>, as in_files, like ["conf.d/*.toml"];
         /// The user that weir switches to if it is started as root: "NAME" or "NAME:GROUP", by name
         /// or number. weir binds the ports of its first configuration, and then has no privileges
@@ -101,6 +103,11 @@ section! {
         /// that all go to one backend. `weir export` includes the seed, so a node that is restored
         /// from its output maps keys as before.
         hash_seed: u64 = 0, in 0..=i64::MAX as u64;
+        /// A GeoIP database in the MaxMind DB format, such as GeoLite2 Country or DB-IP Lite, for
+        /// the countries of a [[network]], the key country, and {client_country}. Each node reads
+        /// its own file into memory, and reads it again when it changes. If it is then invalid, its
+        /// last good content stays in use.
+        geoip: Option<PathBuf>, like "/var/lib/GeoIP/country.mmdb";
         admin: Option<Admin>, needs restart;
         heartbeat: Option<HeartbeatConfig>, needs restart;
         cluster: Option<Cluster>, needs restart;
@@ -117,6 +124,7 @@ section! {
         tls: TlsConfig;
         acme: AcmeConfig;
         certificates["certificate"]: ObjectList<CertificateConfig>;
+        networks["network"]: Vec<Arc<NetworkConfig>>;
         listeners["listener"]: Vec<Arc<ListenerConfig>>;
         /// Settings that apply to every site that does not set them itself: every key of [[site]]
         /// except name, hosts, listeners and the destination. Responses that weir sends before it
@@ -240,6 +248,29 @@ impl Config {
         &self.shards[shard.0]
     }
 
+    /// Returns the names of the rules from which a request can reach one of `targets`, and these.
+    #[must_use]
+    pub fn rules_before(&self, targets: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
+        let mut found = targets.clone();
+        let mut count = 0;
+        while count < found.len() {
+            count = found.len();
+            for rule in &self.shards {
+                let is_found = |next: &ShardRef| found.contains(&self.shard(*next).name);
+                if rule.next_rules().iter().any(is_found) {
+                    found.insert(Arc::clone(&rule.name));
+                }
+            }
+        }
+        found
+    }
+
+    #[must_use]
+    pub fn stateful_rules(&self) -> BTreeSet<Arc<str>> {
+        let rules = self.shards.iter().filter(|rule| rule.stateful);
+        rules.map(|rule| Arc::clone(&rule.name)).collect()
+    }
+
     /// Returns at least the groups with a backends file or unix sockets, with their positions.
     pub(crate) fn groups_with_paths(&self) -> impl Iterator<Item = (usize, &GroupConfig)> {
         self.indexed_groups(|index| &index.with_paths)
@@ -310,6 +341,19 @@ impl Config {
     pub fn backends_files(&self) -> BTreeSet<PathBuf> {
         self.groups_with_paths()
             .filter_map(|(_, group)| group.backends_file.clone())
+            .collect()
+    }
+
+    /// Returns every distinct file of networks or countries.
+    #[must_use]
+    pub fn network_files(&self) -> BTreeSet<NetworkFile> {
+        let lists = self
+            .networks
+            .iter()
+            .filter_map(|network| network.file.clone());
+        lists
+            .map(NetworkFile::List)
+            .chain(self.geoip.clone().map(NetworkFile::Countries))
             .collect()
     }
 

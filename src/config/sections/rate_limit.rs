@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use super::node::kubernetes::KUBERNETES_PREFIX;
 use super::shard::{ShardKey, ShardKeySource};
-use crate::reader::address::Network;
 use crate::reader::fields::{DAY, SECOND};
 use crate::reader::macros::section;
 use crate::reader::problem::Reader;
 use crate::reader::text::name;
 use crate::reader::units::duration_text;
 use crate::reader::value::Value;
+use crate::sections::network::NetworkEntry;
 
 /// Maximum time until a client that has used up its burst can send another burst.
 const REFILL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -29,12 +29,12 @@ section! {
         /// Number of requests that may come at once after a pause. Default: the value of requests.
         burst: u32 = requests, in 1..=1_000_000;
         /// Limit by this key instead of the client's address. It is written like the key of a shard
-        /// rule, but without json, form, random and sni. Requests without the key are limited by
-        /// address, an IPv6 address by its first 64 bits.
+        /// rule, but without country, json, form, random and sni. Requests without the key are
+        /// limited by address, an IPv6 address by its first 64 bits.
         /// A limit on a header that a login sets counts after the login, by the login's value.
         key: Option<ShardKey>, like { header = "x-api-key" };
         /// Addresses or networks of clients that this limit neither counts nor rejects.
-        exempt: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        exempt: Vec<NetworkEntry>, distinct 4096, like ["10.0.0.0/8"];
         /// Limits with the same zone count together, in whichever listener, site or route they are.
         /// They need the same requests, per, burst and key. Without a zone a limit counts alone,
         /// and one in [site_defaults] counts for each site separately.
@@ -78,6 +78,7 @@ impl RateLimit {
             Some(ShardKeySource::Method(_)) => "method".to_owned(),
             Some(
                 ShardKeySource::ClientAddress(_)
+                | ShardKeySource::Country(_)
                 | ShardKeySource::Form(_)
                 | ShardKeySource::Json(_)
                 | ShardKeySource::Mqtt(_)

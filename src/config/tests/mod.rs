@@ -9,6 +9,7 @@ mod fixes;
 mod group;
 mod hostile;
 mod http3;
+mod networks;
 mod node;
 mod require;
 mod round_trip;
@@ -143,9 +144,9 @@ const ALL_FOUND: [&str; 18] = [
          worker",
     "weir.toml:1:18: workers[#3]: 5000 is out of range; fix: write a value from 0 to 1023",
     "weir.toml:2:1: colour: unknown key; fix: use one of the known keys: include, user, \
-         workers, control_cpu, io, busy_poll_us, zone, listen, hash_seed, admin, heartbeat, \
+         workers, control_cpu, io, busy_poll_us, zone, listen, hash_seed, geoip, admin, heartbeat, \
          cluster, store, kubernetes, log, access_log, tracing, shutdown, upgrade, overload, \
-         buffer, dns, tls, acme, certificate, listener, \
+         buffer, dns, tls, acme, certificate, network, listener, \
          site_defaults, site, shard, group",
     "weir.toml:6:9: log.level: unknown value \"inof\"; fix: write \"info\"",
     "weir.toml:8:17: shutdown.drain_timeout: a duration needs a unit; fix: write a string with a \

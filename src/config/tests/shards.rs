@@ -60,13 +60,15 @@ fn a_key_has_one_source_and_a_name_that_can_be_sent() {
             "{}",
             "8:7: shard[s].key.header: is missing; fix: add header = \"x-tenant\", or one of \
              cookie, query, grpc_metadata, path, path_segment, url, host, method, \
-             client_address, client_certificate, random, json, form, sni, mqtt, postgresql",
+             client_address, country, client_certificate, random, json, form, sni, mqtt, \
+             postgresql",
         ),
         (
             "{ header = \"x\", cookie = \"y\" }",
             "8:32: shard[s].key.cookie: cannot be combined with header; fix: keep one of header, \
              cookie, query, grpc_metadata, path, path_segment, url, host, method, \
-             client_address, client_certificate, random, json, form, sni, mqtt, postgresql",
+             client_address, country, client_certificate, random, json, form, sni, mqtt, \
+             postgresql",
         ),
         (
             "{ host = false }",
@@ -130,12 +132,12 @@ fn a_rule_has_one_function_and_each_key_one_owner() {
         (
             "",
             "6:1: shard[s].map: is missing; fix: add map = [{ key = \"acme\", group = \"app\" }], \
-             or one of prefix, ranges, modulo, hash",
+             or one of prefix, ranges, networks, modulo, hash",
         ),
         (
             "modulo = [\"a\"]\nmap = [{ key = \"x\", group = \"b\" }]",
             "10:7: shard[s].map: cannot be combined with modulo; fix: keep one of map, prefix, \
-             ranges, modulo, hash",
+             ranges, networks, modulo, hash",
         ),
         (
             "modulo = []",

@@ -17,6 +17,7 @@ use crate::sections::group::backend::BackendConfig;
 use crate::sections::group::http2::GroupProtocol;
 use crate::sections::listener::http3::AltSvc;
 use crate::sections::listener::{ListenerConfig, Protocol};
+use crate::sections::network::NetworkEntry;
 use crate::sections::rules::PathPart;
 use crate::sections::shard::moved::ShardRebalance;
 use crate::sections::site::SiteConfig;
@@ -207,12 +208,15 @@ fn site_hint(site: &SiteConfig, config: &Config) -> Option<String> {
 }
 
 /// Reports whether a list has only the proxies of a listener. A private one may be a client.
-fn admits_only_cdn(allow: &[Network], listener: &ListenerConfig) -> bool {
-    let is_public = |network: &Network| match network.address {
+fn admits_only_cdn(allow: &[NetworkEntry], listener: &ListenerConfig) -> bool {
+    let is_public = |network: Network| match network.address {
         IpAddr::V4(address) => !address.is_private() && !address.is_loopback(),
         IpAddr::V6(address) => !address.is_unique_local() && !address.is_loopback(),
     };
-    allow.iter().any(is_public) && allow == &listener.trusted_proxies[..]
+    allow
+        .iter()
+        .any(|entry| entry.plain().is_none_or(is_public))
+        && allow == &listener.trusted_proxies[..]
 }
 
 fn misses_prefix(route: &RouteConfig) -> bool {

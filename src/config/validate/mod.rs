@@ -6,6 +6,7 @@ pub(crate) mod identity;
 pub(crate) mod index;
 pub(crate) mod labels;
 mod listeners;
+pub(crate) mod networks;
 pub(crate) mod own_interfaces;
 pub(crate) mod rate_zones;
 pub(crate) mod shard_chains;
@@ -27,6 +28,7 @@ use crate::validate::index::ObjectIndex;
 /// Maximum number of listeners. Each has its own socket on each worker.
 pub const LISTENERS_MAX: usize = 1024;
 pub(crate) const CERTIFICATES_MAX: usize = 100_000;
+const NETWORKS_MAX: usize = 4096;
 pub const SITES_MAX: usize = 100_000;
 pub const SHARDS_MAX: usize = 16_384;
 pub const GROUPS_MAX: usize = 65_536;
@@ -59,6 +61,7 @@ pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'
         ("shard", "shard rule", SHARDS_MAX),
         ("group", "group", GROUPS_MAX),
         ("certificate", "certificate", CERTIFICATES_MAX),
+        ("network", "network", NETWORKS_MAX),
     ] {
         let Some(list) = root.get(key) else { continue };
         unique(list, "name", kind, reader);
@@ -82,6 +85,7 @@ pub(crate) fn check(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'
     rate_zones::check_all(config, root, reader);
     own_interfaces::check(config, root, reader);
     if !reader.noted(root.place) {
+        networks::check(config, root, reader);
         let mut positions = imbl::HashMap::new();
         for site in config.sites.iter_mut() {
             login_groups::link(site, &mut config.groups, &mut positions);

@@ -132,7 +132,9 @@ impl ChainProperties {
         let mut rules = [None; KeyPlace::ALL.len()];
         for key in &shard.key {
             let place = match key.source {
-                ShardKeySource::ClientAddress(_) | ShardKeySource::Random(_) => continue,
+                ShardKeySource::ClientAddress(_)
+                | ShardKeySource::Country(_)
+                | ShardKeySource::Random(_) => continue,
                 ShardKeySource::ClientCertificate(_) => KeyPlace::Certificate,
                 ShardKeySource::Mqtt(_) => KeyPlace::Mqtt,
                 ShardKeySource::Postgresql(_) => KeyPlace::Postgresql,

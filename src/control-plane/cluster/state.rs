@@ -42,7 +42,8 @@ pub struct NodeState {
     pub hash: u64,
     /// The hash of the backends in the node's table, including those that the node has discovered.
     pub backends_hash: u64,
-    /// The hash of the certificates in the node's table, which may be from its own files.
+    /// The hash of the certificates in the node's table, which may be from its own files, and of
+    /// its files of networks.
     pub certificates_hash: u64,
     /// The epoch each worker serves. After an upgrade, the old process counts as one more worker as
     /// long as it has connections.

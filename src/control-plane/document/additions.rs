@@ -101,9 +101,9 @@ impl<'s> SectionItem<'s> {
         self.is_revoked_in(entry) && !entry.marks.withdrawn.contains(&spelling(self.value))
     }
 
-    /// Reports whether it is a client in `allow` or `deny`, which stands for itself.
+    /// Reports whether it is a client in `allow`, `deny` or a network, which stands for itself.
     fn is_client(&self) -> bool {
-        self.key == [ALLOW] || self.key == ["deny"]
+        matches!(self.key[..], [ALLOW | "deny" | "addresses" | "countries"])
     }
 }
 
@@ -297,7 +297,7 @@ fn insert(mut section: &mut Section, item: &SectionItem<'_>) -> Option<()> {
 
 fn identity<'s>(item: &SectionItem<'s>) -> ItemIdentity<'s> {
     let value = match item.key[..] {
-        [ALLOW | "deny" | "hosts"] => Cow::Owned(spelling(item.value).into()),
+        [ALLOW | "deny" | "addresses" | "hosts"] => Cow::Owned(spelling(item.value).into()),
         _ => Cow::Borrowed(item.value),
     };
     (item.key.clone(), value)
@@ -308,6 +308,9 @@ fn spelling(value: &Value) -> String {
     let text = value.as_str().unwrap_or_default();
     if let Ok(network) = weir_config::network(text) {
         return network.to_string();
+    }
+    if text.starts_with('@') {
+        return text.to_owned();
     }
     text.to_ascii_lowercase()
 }

@@ -79,7 +79,9 @@ pub use shards::moves::{CheckedDocument, OUTCOME_KEYS, check_moves};
 pub use split::{PROCESS_KEYS, Split, split, split_exactly, split_json, split_source};
 pub use trial::{Trial, TrialEnd, TrialResult, TrialTerms, require_effect, validate_trial};
 pub use validate::damage::{Damage, Salvage, records_to_commit};
-pub use validate::{ObjectError, footprint, require_open_routes, validate, validate_change};
+pub use validate::{
+    ObjectError, footprint, require_fitting_entries, require_open_routes, validate, validate_change,
+};
 pub use whole::Whole;
 
 /// The value of one object.
@@ -102,8 +104,9 @@ const APPLIED_KEY: &str = "applied";
 const APPLIED_MAX: usize = 16;
 
 /// The keys of a file that hold lists of objects, each with the family of these objects.
-const LISTS: [(&str, Family); 5] = [
+const LISTS: [(&str, Family); 6] = [
     ("certificate", Family::Certificates),
+    ("network", Family::Networks),
     ("shard", Family::Shards),
     ("listener", Family::Listeners),
     ("site", Family::Sites),
@@ -873,6 +876,7 @@ fn child_list(path: &ObjectPath) -> Option<(&'static str, Family)> {
         ObjectPath::Backend { .. }
         | ObjectPath::Certificate(_)
         | ObjectPath::Listener(_)
+        | ObjectPath::Network(_)
         | ObjectPath::Route { .. }
         | ObjectPath::Settings
         | ObjectPath::Shard(_) => None,

@@ -358,6 +358,7 @@ pub(super) fn merged(
         }
         ObjectPath::Certificate(_)
         | ObjectPath::Group(_)
+        | ObjectPath::Network(_)
         | ObjectPath::Route { .. }
         | ObjectPath::Shard(_)
         | ObjectPath::Site(_) => {}

@@ -29,6 +29,8 @@ pub enum ObjectPath {
     /// A group without its backends.
     Group(Arc<str>),
     Listener(Arc<str>),
+    /// A named list of networks.
+    Network(Arc<str>),
     /// One route of a site.
     Route {
         site: Arc<str>,
@@ -51,6 +53,7 @@ pub enum Family {
     Certificates,
     Groups,
     Listeners,
+    Networks,
     /// The routes of a site.
     Routes(Arc<str>),
     /// Only the settings.
@@ -73,6 +76,7 @@ impl ObjectPath {
             ObjectPath::Certificate(_) => Family::Certificates,
             ObjectPath::Group(_) => Family::Groups,
             ObjectPath::Listener(_) => Family::Listeners,
+            ObjectPath::Network(_) => Family::Networks,
             ObjectPath::Route { site, .. } => Family::Routes(Arc::clone(site)),
             ObjectPath::Settings => Family::Settings,
             ObjectPath::Shard(_) => Family::Shards,
@@ -89,6 +93,7 @@ impl ObjectPath {
             ObjectPath::Certificate(_)
             | ObjectPath::Group(_)
             | ObjectPath::Listener(_)
+            | ObjectPath::Network(_)
             | ObjectPath::Settings
             | ObjectPath::Shard(_)
             | ObjectPath::Site(_) => None,
@@ -103,6 +108,7 @@ impl ObjectPath {
             | ObjectPath::Certificate(name)
             | ObjectPath::Group(name)
             | ObjectPath::Listener(name)
+            | ObjectPath::Network(name)
             | ObjectPath::Route { name, .. }
             | ObjectPath::Shard(name)
             | ObjectPath::Site(name) => Some(name),
@@ -130,6 +136,7 @@ impl ObjectPath {
             ObjectPath::Certificate(_) => "certificate",
             ObjectPath::Group(_) => "group",
             ObjectPath::Listener(_) => "listener",
+            ObjectPath::Network(_) => "network",
             ObjectPath::Route { .. } => "site.route",
             ObjectPath::Settings => "",
             ObjectPath::Shard(_) => "shard",
@@ -160,6 +167,7 @@ impl Family {
             Family::Certificates => ObjectPath::Certificate(name),
             Family::Groups => ObjectPath::Group(name),
             Family::Listeners => ObjectPath::Listener(name),
+            Family::Networks => ObjectPath::Network(name),
             Family::Routes(site) => ObjectPath::Route {
                 site: Arc::clone(site),
                 name,
@@ -184,6 +192,7 @@ impl fmt::Display for ObjectPath {
             ObjectPath::Certificate(name) => write!(f, "certificates/{name}"),
             ObjectPath::Group(name) => write!(f, "groups/{name}"),
             ObjectPath::Listener(name) => write!(f, "listeners/{name}"),
+            ObjectPath::Network(name) => write!(f, "networks/{name}"),
             ObjectPath::Route { site, name } => write!(f, "sites/{site}/routes/{name}"),
             ObjectPath::Settings => f.write_str("settings"),
             ObjectPath::Shard(name) => write!(f, "shards/{name}"),
@@ -210,6 +219,7 @@ impl FromStr for ObjectPath {
             ["certificates", name] => ObjectPath::Certificate(name.into()),
             ["groups", name] => ObjectPath::Group(name.into()),
             ["listeners", name] => ObjectPath::Listener(name.into()),
+            ["networks", name] => ObjectPath::Network(name.into()),
             ["settings"] => ObjectPath::Settings,
             ["shards", name] => ObjectPath::Shard(name.into()),
             ["sites", name] => ObjectPath::Site(name.into()),
@@ -247,6 +257,7 @@ mod tests {
             "groups/app/backends/[::1]:9001",
             "groups/app/backends/unix:/run/app/1.sock",
             "listeners/web",
+            "networks/blocked",
             "sites/shop/routes/api",
             "settings",
             "shards/by-tenant",

@@ -164,7 +164,7 @@ pub fn parse(path: &Path, is_part: bool) -> Result<(serde_json::Value, SecretSet
 /// Reports whether a file has only sites, groups and the like, as files have that others include.
 #[must_use]
 pub fn is_part(path: &Path) -> bool {
-    const OBJECTS: [&str; 4] = ["certificate", "group", "shard", "site"];
+    const OBJECTS: [&str; 5] = ["certificate", "group", "network", "shard", "site"];
     let Ok(text) = read_text(path, CONFIG_BYTES_MAX) else {
         return false;
     };

@@ -79,6 +79,7 @@ pub enum AttentionKind {
     HeartbeatsRejected,
     Dns,
     Certificate,
+    NetworkFile,
     TokenKeys,
     RouteClosed,
     KeyHeld,

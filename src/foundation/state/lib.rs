@@ -51,7 +51,7 @@ pub use node::{
 };
 pub use objects::{
     ActionSummary, GroupSummary, HeaderSummary, ListedObject, ListedObjects, ListenerSummary,
-    ObjectResponse, ResponseSummary, RouteSummary, ShardSummary, SiteSummary,
+    NetworkSummary, ObjectResponse, ResponseSummary, RouteSummary, ShardSummary, SiteSummary,
 };
 pub use plan::{
     EndedConnections, GroupPlan, Handover, HandoverWindow, MovedKeys, Plan, RoutePlan, ShardPlan,

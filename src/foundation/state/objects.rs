@@ -49,6 +49,18 @@ pub struct ListenerSummary {
     pub protocol: Option<String>,
 }
 
+/// A named network in a list.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct NetworkSummary {
+    pub name: Option<String>,
+    #[serde(deserialize_with = "one_or_many")]
+    pub addresses: Vec<String>,
+    pub file: Option<String>,
+    #[serde(deserialize_with = "one_or_many")]
+    pub countries: Vec<String>,
+}
+
 /// A site in a list.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -124,6 +136,7 @@ pub struct ShardSummary {
     #[serde(deserialize_with = "one_or_many")]
     pub require: Vec<String>,
     map: Option<IgnoredAny>,
+    networks: Option<IgnoredAny>,
     prefix: Option<IgnoredAny>,
     ranges: Option<IgnoredAny>,
     modulo: Option<IgnoredAny>,
@@ -136,6 +149,7 @@ impl ShardSummary {
     pub fn function(&self) -> Option<&'static str> {
         let functions = [
             ("map", self.map),
+            ("networks", self.networks),
             ("prefix", self.prefix),
             ("ranges", self.ranges),
             ("modulo", self.modulo),

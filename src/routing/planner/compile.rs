@@ -9,6 +9,7 @@ pub(crate) mod backends;
 pub(crate) mod groups;
 mod identities;
 mod listeners;
+mod networks;
 mod path_guard;
 mod policies;
 mod reuse;
@@ -34,6 +35,7 @@ use weir_trial::LiveTrial;
 
 use self::groups::CompiledGroups;
 use self::listeners::CompiledListeners;
+use self::networks::CompiledNetworks;
 use self::routes::CompiledShards;
 use self::sites::CompiledSites;
 use self::subsets::GroupSubsets;
@@ -185,6 +187,7 @@ pub fn plan_with_pauses(
         shards,
         sites,
         listeners,
+        networks,
         trial,
         previous,
         rerouted_at,
@@ -197,6 +200,7 @@ pub fn plan_with_pauses(
     }
     *trial = trial::compile(config, trial.take());
     let context = &mut PlanContext {
+        networks: networks.follow(config, resolved),
         config,
         resolved,
         own,
@@ -262,9 +266,17 @@ pub fn plan_with_pauses(
 struct PlanContext<'p> {
     config: &'p Config,
     resolved: &'p Resolved,
+    networks: &'p CompiledNetworks,
     own: &'p OwnInterfaces,
     registry: &'p mut Registry,
     pause: &'p mut dyn FnMut(),
+}
+
+/// The compiled objects that sites and shard rules refer to.
+#[derive(Clone, Copy)]
+struct Referents<'p> {
+    subsets: &'p GroupSubsets,
+    networks: &'p CompiledNetworks,
 }
 
 /// The input and output of the last table compilation. A clone shares all of it.
@@ -275,6 +287,7 @@ pub(super) struct Compiled {
     shards: CompiledShards,
     sites: CompiledSites,
     listeners: CompiledListeners,
+    networks: CompiledNetworks,
     trial: Option<Arc<LiveTrial>>,
     previous: Option<Arc<Config>>,
     rerouted_at: Epoch,

@@ -6,7 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use weir_config::{BackendAddress, BackendConfig, HostAddress, Members};
+use weir_balance::admission::countries::CountryDatabase;
+use weir_balance::admission::prefix_table::PrefixTable;
+use weir_config::{BackendAddress, BackendConfig, HostAddress, Members, NetworkFile};
 use weir_tls::SharedTls;
 
 /// Everything besides the configuration that a table depends on.
@@ -17,14 +19,40 @@ pub struct Discovered {
     pub resolved: Resolved,
 }
 
-/// The current results of DNS, and what the TLS of all listeners shares.
+/// The current results of DNS, the files of networks, and what the TLS of all listeners shares.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resolved {
     pub tls: SharedTls,
+    pub networks: Arc<BTreeMap<NetworkFile, LoadedFile>>,
     addresses: Arc<BTreeMap<String, BTreeMap<u16, Vec<SocketAddr>>>>,
     services: Arc<BTreeMap<String, Vec<SrvTarget>>>,
     original_addresses: Arc<BTreeMap<(String, u16), SocketAddr>>,
     full_names: Arc<BTreeMap<String, String>>,
+}
+
+/// The state of a file of networks or countries.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LoadedFile {
+    /// The last good content; `None` if the file was never usable.
+    pub content: Option<FileContent>,
+    /// Why the current version of the file is not in use.
+    pub error: Option<String>,
+}
+
+/// The content of a file of networks or countries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileContent {
+    pub data: NetworkData,
+    /// The hash of its bytes, which nodes compare.
+    pub digest: u64,
+    pub bytes: usize,
+    pub ends_with_newline: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NetworkData {
+    Countries(CountryDatabase),
+    List(Arc<PrefixTable>),
 }
 
 /// An SRV record with the addresses of its target.
@@ -39,6 +67,18 @@ pub struct SrvTarget {
     pub weight: u16,
     /// Empty while the target does not resolve.
     pub addresses: Vec<SocketAddr>,
+}
+
+impl LoadedFile {
+    /// Describes why the file is not in use, and what follows from that.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let effect = match self.content {
+            Some(_) => "its last good content stays in use",
+            None => "the clients that depend on it are rejected",
+        };
+        Some(format!("{}; {effect}", self.error.as_ref()?))
+    }
 }
 
 impl SrvTarget {

@@ -33,7 +33,7 @@ pub struct DryRun {
     pub opens: Vec<String>,
     /// Listeners that would be closed.
     pub closes: Vec<String>,
-    /// Names, services and backends files without results yet; they count as empty.
+    /// Names, services and files without results yet; they count as empty.
     pub unknown_names: Vec<String>,
     /// Warnings from compiling the new table.
     pub warnings: Vec<PlanWarning>,
@@ -193,7 +193,7 @@ fn planned(config: &Config, facts: &Discovered) -> Plan {
     planned
 }
 
-/// Returns the names, services and backends files of the configuration that have no results yet.
+/// Returns the names, services and files of the configuration that have no results yet.
 fn unknown(config: &Config, facts: &Discovered) -> Vec<String> {
     let Discovered { members, resolved } = facts;
     let merged = config.with_members(members);
@@ -207,9 +207,12 @@ fn unknown(config: &Config, facts: &Discovered) -> Vec<String> {
         .backends_files()
         .into_iter()
         .filter(|path| !members.contains_key(path));
+    let mut networks = config.network_files();
+    networks.retain(|file| !resolved.networks.contains_key(file));
     names
         .map(|(host, port)| format!("{host}:{port}"))
         .chain(services.map(|name| format!("SRV {name}")))
+        .chain(networks.iter().map(ToString::to_string))
         .chain(files.map(|path| format!("file {}", path.display())))
         .collect()
 }

@@ -398,6 +398,7 @@ fn explain_changes(
     let request = visible.head();
     let variables = Variables {
         client: sketch.client.map(|client| (client, 0).into()),
+        countries: Some(&listener.clients.countries),
         certificate: sketch.certificate.as_ref(),
         scheme: sketch.scheme(),
         host: without_port(sketch.host.as_bytes()),

@@ -182,6 +182,9 @@ pub enum CtlCommand {
     /// Show the access log of the node on this machine: all requests, or those that match every
     /// filter
     Log(LogArgs),
+    /// Manage named networks, such as block lists
+    #[command(subcommand)]
+    Network(NetworkCommand),
     /// Show the nodes of the cluster
     #[command(subcommand)]
     Node(NodeCommand),
@@ -479,6 +482,36 @@ pub enum ListenerCommand {
         changes: SettingArgs,
     },
     /// Print a listener as a section of the configuration file
+    Show(Name),
+}
+
+/// The commands for named networks.
+#[derive(Clone, Debug, Subcommand)]
+pub enum NetworkCommand {
+    /// Add a network, which lists of clients then refer to as @NAME
+    Add {
+        /// Name of the network
+        name: String,
+        /// Replace the network if it exists
+        #[arg(long)]
+        replace: bool,
+        /// Settings of the network, such as addresses=192.0.2.0/24 or file=/etc/weir/blocked.txt
+        #[arg(value_name = "KEY=VALUE")]
+        keys: Vec<KeyAssignment>,
+    },
+    /// List all networks
+    List,
+    /// Remove a network that nothing refers to
+    Remove(Name),
+    /// Change settings of a network, such as addresses+=192.0.2.7
+    Set {
+        /// Name of the network
+        name: String,
+        /// The settings
+        #[command(flatten)]
+        changes: SettingArgs,
+    },
+    /// Print a network as a section of the configuration file
     Show(Name),
 }
 

@@ -29,9 +29,9 @@ pub use bench::{Bench, BenchHttp, BenchHttp3, BenchKind, BenchLoad, BenchServe, 
 pub use check_machine::CheckMachine;
 pub use ctl::{
     AdminAddress, BackendCommand, BackendName, CTL_EXIT_CODES, CertificateCommand, Ctl, CtlCommand,
-    GroupCommand, KeyAssignment, KeyText, ListenerCommand, MapCommand, MapKey, Name, NodeCommand,
-    NodeOptions, RouteCommand, RouteName, SettingArgs, SettingsCommand, ShardCommand, SiteCommand,
-    StateScope, StoreCommand, Wait,
+    GroupCommand, KeyAssignment, KeyText, ListenerCommand, MapCommand, MapKey, Name,
+    NetworkCommand, NodeCommand, NodeOptions, RouteCommand, RouteName, SettingArgs,
+    SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand, Wait,
 };
 pub use hints::rejected;
 pub use holds::{HoldArgs, MoveArgs, ReleaseArgs};

@@ -7,9 +7,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value, json};
 use weir_cli::{
     BackendCommand, BackendName, CertificateCommand, Ctl, CtlCommand, GroupCommand, KeyAssignment,
-    KeyText, ListenerCommand, MapCommand, MapKey, MoveArgs, NodeCommand, RouteCommand, RouteName,
-    SettingArgs, SettingsCommand, ShardCommand, SiteCommand, StateScope, StoreCommand,
-    TrialCommand, Wait,
+    KeyText, ListenerCommand, MapCommand, MapKey, MoveArgs, NetworkCommand, NodeCommand,
+    RouteCommand, RouteName, SettingArgs, SettingsCommand, ShardCommand, SiteCommand, StateScope,
+    StoreCommand, TrialCommand, Wait,
 };
 
 pub(super) use self::live::{BUSIEST_PATH, with_query};
@@ -44,6 +44,7 @@ pub(super) fn build_request(
         }
         CtlCommand::Listener(verb) => listener(verb)?,
         CtlCommand::Live(command) => live::build_request(command),
+        CtlCommand::Network(verb) => network(verb)?,
         CtlCommand::Node(NodeCommand::Forget(node)) => (
             Method::DELETE,
             path(&["nodes", &node.name]),
@@ -107,6 +108,7 @@ fn creates(noun: &CtlCommand) -> bool {
         | CtlCommand::Certificate(CertificateCommand::Add { replace, .. })
         | CtlCommand::Group(GroupCommand::Add { replace, .. })
         | CtlCommand::Listener(ListenerCommand::Add { replace, .. })
+        | CtlCommand::Network(NetworkCommand::Add { replace, .. })
         | CtlCommand::Route(RouteCommand::Add { replace, .. })
         | CtlCommand::Shard(ShardCommand::Add { replace, .. })
         | CtlCommand::Site(SiteCommand::Add { replace, .. }) => replace,
@@ -285,6 +287,20 @@ fn listener(verb: &ListenerCommand) -> Result<RequestParts, String> {
         ListenerCommand::Set { name, changes } => set(&path(&["listeners", name]), changes)?,
         ListenerCommand::Show(named) => {
             read(&path(&["listeners", &named.name]), ResponseFormat::Object)
+        }
+    })
+}
+
+fn network(verb: &NetworkCommand) -> Result<RequestParts, String> {
+    Ok(match verb {
+        NetworkCommand::Add { name, keys, .. } => {
+            write(&path(&["networks", name]), section(keys)?, "added")
+        }
+        NetworkCommand::List => read("/v1/networks", ResponseFormat::Networks),
+        NetworkCommand::Remove(named) => remove(&path(&["networks", &named.name])),
+        NetworkCommand::Set { name, changes } => set(&path(&["networks", name]), changes)?,
+        NetworkCommand::Show(named) => {
+            read(&path(&["networks", &named.name]), ResponseFormat::Object)
         }
     })
 }

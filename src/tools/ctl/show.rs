@@ -47,6 +47,7 @@ pub(super) enum ResponseFormat {
     Idle,
     Listeners,
     Live(live::LiveFormat),
+    Networks,
     Nodes,
     Object,
     Plan {
@@ -91,6 +92,7 @@ pub(super) fn render(shape: ResponseFormat, body: &Value) -> Result<String, serd
         ResponseFormat::Idle => idle(&IdleBackend::deserialize(body)?),
         ResponseFormat::Listeners => objects::listeners(&ListedObjects::deserialize(body)?),
         ResponseFormat::Live(format) => live::render(format, body)?,
+        ResponseFormat::Networks => objects::networks(&ListedObjects::deserialize(body)?),
         ResponseFormat::Nodes => nodes::member_table(&Status::deserialize(body)?.cluster),
         ResponseFormat::Object => objects::section(&ObjectResponse::deserialize(body)?),
         ResponseFormat::Plan { verbose } => {

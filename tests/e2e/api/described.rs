@@ -45,7 +45,7 @@ fn schemathesis_finds_no_deviation_from_the_api_description() {
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{said}");
     assert!(
-        said.contains("Selected: 93/93") && said.contains("Tested: 93"),
+        said.contains("Selected: 98/98") && said.contains("Tested: 98"),
         "{said}"
     );
     assert_eq!(proxy.admin("/live").status(), 200);

@@ -25,7 +25,8 @@ const WITHOUT_WAIT: [&str; 12] = [
 ];
 
 /// Object names for the path templates of the API description.
-const NAMES: [(&str, &str); 8] = [
+const NAMES: [(&str, &str); 9] = [
+    ("{network}", "office"),
     ("{certificate}", "site"),
     ("{group}", "new"),
     ("{backend}", "b"),
@@ -59,6 +60,7 @@ fn operations(listener: &Port, round: usize) -> Vec<Operation> {
         of_a_server(),
         listener,
         of_a_certificate(),
+        of_a_network(),
         last,
     ]
     .concat()
@@ -70,6 +72,15 @@ fn of_a_certificate() -> Vec<Operation> {
         ("PUT /v1/certificates/{certificate}", file("/a.pem")),
         ("PATCH /v1/certificates/{certificate}", file("/b.pem")),
         ("DELETE /v1/certificates/{certificate}", None),
+    ]
+}
+
+fn of_a_network() -> Vec<Operation> {
+    let addresses = |network: &str| Some(json!({"addresses": network}));
+    vec![
+        ("PUT /v1/networks/{network}", addresses("192.0.2.1")),
+        ("PATCH /v1/networks/{network}", addresses("192.0.2.2")),
+        ("DELETE /v1/networks/{network}", None),
     ]
 }
 

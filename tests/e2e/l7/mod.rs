@@ -18,6 +18,7 @@ mod http2;
 mod identity;
 mod limits;
 mod mirrors;
+mod networks;
 mod persistence;
 mod pipelining;
 mod placing;

@@ -70,10 +70,10 @@ section! {
         /// A backend with fewer requests in flight than this keeps its clients, regardless of
         /// bounded_load. Set it to the number of requests that a backend serves at once.
         bounded_load_floor: u32 = weir_hashing::bounded::FLOOR, in 0..=1_000_000;
-        /// The key that the hashing policies hash, written as in a shard rule, but without random
-        /// and sni. A request without a usable key may go to any backend. Default: the client's
-        /// address. Relayed connections use it too, unless the key is mqtt, postgresql, or a
-        /// client_certificate that they have.
+        /// The key that the hashing policies hash, written as in a shard rule, but without country,
+        /// random and sni. A request without a usable key may go to any backend. Default: the
+        /// client's address. Relayed connections use it too, unless the key is mqtt, postgresql, or
+        /// a client_certificate that they have.
         hash_on: Option<ShardKey>, like { header = "x-user" };
         /// The name that the hashing policies hash together with the key. If you rename a group,
         /// write its previous name here, so that its clients keep their backends and its sticky
@@ -394,7 +394,7 @@ fn use_one_primary(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reade
 fn check_hash_source(group: &GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
     let source = group.hash_on.as_ref().map(|key| &key.source);
     let fix = match source {
-        Some(ShardKeySource::Sni(_)) => "use a shard rule",
+        Some(ShardKeySource::Country(_) | ShardKeySource::Sni(_)) => "use a shard rule",
         Some(ShardKeySource::Random(_)) => "write policy = \"random\"",
         _ => return,
     };

@@ -13,7 +13,6 @@ use weir_base::time::ticks::Timeout;
 
 use super::rate_limit::RateLimit;
 use super::site::route::exact_path;
-use crate::reader::address::Network;
 use crate::reader::declare::Section as _;
 use crate::reader::fields::{Bytes, HOUR, KIB, SECOND};
 use crate::reader::macros::{choices, one_of, section};
@@ -22,6 +21,7 @@ use crate::reader::references::{GroupRef, ShardRef};
 use crate::reader::text::{self, header_name, pseudonym};
 use crate::reader::value::Value;
 use crate::sections::access::ClientLists;
+use crate::sections::network::NetworkEntry;
 use http2::Http2;
 use http3::Http3;
 use tls::ListenerTls;
@@ -62,9 +62,9 @@ section! {
         unix_socket: SocketFile;
         /// The protocol of the clients. The requests to an http listener go to its sites. A tcp
         /// listener relays connections to its group, or by its shard rule, whose key is
-        /// client_address, client_certificate, random or sni. If a tcp listener has sites, its
-        /// group or rule gets the connections without a TLS handshake, and those whose server name
-        /// (SNI) matches no site; without either they are closed.
+        /// client_address, country, client_certificate, random or sni. If a tcp listener has sites,
+        /// its group or rule gets the connections without a TLS handshake, and those whose server
+        /// name (SNI) matches no site; without either they are closed.
         protocol: Protocol = Protocol::Http;
         destination: Option<DestinationRef>;
         /// Maximum number of connections that the kernel queues until weir accepts them (capped by
@@ -85,10 +85,10 @@ section! {
         connections_max_per_client: Option<u32>, in 1..=1_000_000;
         /// Addresses or networks of the clients that may use this listener, whatever the site;
         /// others get 403, or a reset on a tcp listener. Without this key, all clients may use it.
-        allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];
+        allow: Vec<NetworkEntry>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];
         /// Addresses or networks of clients that may not use this listener, even if allow contains
-        /// them.
-        deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];
+        /// them. In each list of networks, "@NAME" stands for a [[network]].
+        deny: Vec<NetworkEntry>, distinct 4096, like ["192.0.2.0/24"];
         /// Rate limits for each client. Requests beyond them get 429 with Retry-After; a tcp
         /// listener resets the connection.
         rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
@@ -101,7 +101,7 @@ section! {
         /// is not one of these proxies. That address is used everywhere: in logs, limits, shard
         /// rules and hashes. The forwarding headers and the X-Request-Id of these proxies are kept
         /// and extended; those of other clients are removed.
-        trusted_proxies: Vec<Network>, distinct 1024, like ["10.0.0.0/8", "fd00::/8"];
+        trusted_proxies: Vec<NetworkEntry>, distinct 1024, like ["10.0.0.0/8", "fd00::/8"];
         /// The number of proxies that a request has passed at most. weir reads no more than this
         /// many addresses from the end of client_address_header, even if the last of them belongs
         /// to trusted_proxies. Set it if clients can have such addresses too, as with "0.0.0.0/0".
@@ -113,7 +113,7 @@ section! {
         /// 1 or 2, which identifies the client. "0.0.0.0/0" and "::/0" mean all. If another address
         /// sends such a header, an http listener rejects it, and a tcp listener relays it as data;
         /// use allow to keep other addresses out.
-        proxy_protocol_from: Vec<Network>, distinct 1024, like ["10.0.0.5", "10.1.0.0/24"];
+        proxy_protocol_from: Vec<NetworkEntry>, distinct 1024, like ["10.0.0.5", "10.1.0.0/24"];
         /// Add an X-Request-Id to each request. If a trusted proxy has sent one, weir keeps it and
         /// uses it everywhere: for the backend, in the response, in logs and in {request_id}.
         request_id: bool = true;
@@ -336,7 +336,10 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
     }
     if let Some(written) = keys.get("trusted_proxies")
         && listener.trusted_hops.is_none()
-        && listener.trusted_proxies.iter().any(|all| all.bits == 0)
+        && listener
+            .trusted_proxies
+            .iter()
+            .any(NetworkEntry::is_everything)
     {
         let what = "lets every client choose its own address, and so evade allow, deny and limits";
         let fix = "write the addresses of the proxies, or set trusted_hops";

@@ -40,16 +40,16 @@ section! {
         /// "x-user" also removes X_User and X.User.
         remove_header: Vec<Arc<str>>, as removed_header, distinct 64, like ["cookie"];
         /// Headers to set, each replacing those of the same name. A value may contain variables:
-        /// {client_address}, {client_port}, {scheme}, {host}, {public_port} (of the listener),
-        /// {request_id}, {group}, {shard} (the shard rule), {client_subject} and
-        /// {client_fingerprint} (of the client's certificate), {method}, {target} (path and query
-        /// as the client sent them), and {http_NAME} for a header of the client, such as
-        /// {http_user_agent}; {{ stands for {. A header whose value is empty is not sent. A value
-        /// is not shown if it is a secret: if it comes from ${NAME} or ${file:PATH}, or if its
-        /// header has the name of a credential. A cluster encrypts Authorization, Cookie and
-        /// headers whose names end with "-key", "-token", "-secret" or "-password" in its store. If
-        /// a site or route sends the client's certificate in a header, weir removes that header of
-        /// the client from all requests to the site.
+        /// {client_address}, {client_port}, {client_country} (with geoip), {scheme}, {host},
+        /// {public_port} (of the listener), {request_id}, {group}, {shard} (the shard rule),
+        /// {client_subject} and {client_fingerprint} (of the client's certificate), {method},
+        /// {target} (path and query as the client sent them), and {http_NAME} for a header of the
+        /// client, such as {http_user_agent}; {{ stands for {. A header whose value is empty is not
+        /// sent. A value is not shown if it is a secret: if it comes from ${NAME} or ${file:PATH},
+        /// or if its header has the name of a credential. A cluster encrypts Authorization, Cookie
+        /// and headers whose names end with "-key", "-token", "-secret" or "-password" in its
+        /// store. If a site or route sends the client's certificate in a header, weir removes that
+        /// header of the client from all requests to the site.
         set_header: Vec<HeaderLine>, as request_header, distinct 64, like [
             "X-Client-Address: {client_address}"
         ];
@@ -144,6 +144,8 @@ choices! {
         /// The subject of the client's certificate.
         ClientSubject = "client_subject",
         ClientAddress = "client_address",
+        /// The code of the client's country.
+        ClientCountry = "client_country",
         ClientPort = "client_port",
         Group = "group",
         /// Without its port.
@@ -238,6 +240,12 @@ impl Field for HeaderLine {
 
     fn read(value: &Value<'_>, rule: Option<&Self::Rule>, reader: &mut Reader<'_>) -> Option<Self> {
         let mut line = parse(value, *rule.unwrap_or(&(header_line as Self::Rule)), reader)?;
+        if line
+            .value
+            .contains(&TemplatePart::Variable(Variable::ClientCountry))
+        {
+            reader.require_geoip(value.place);
+        }
         line.text = Sensitive::new(Arc::clone(line.text.expose()), value.secret_start);
         Some(line)
     }

@@ -3,8 +3,10 @@
 //! Duplicate keys and overlapping ranges are rejected, so that the order of the file never decides
 //! which group gets a key.
 
+pub(crate) mod key_type;
 pub(crate) mod map;
 pub(crate) mod moved;
+pub(crate) mod networks;
 pub(crate) mod ranges;
 pub(crate) mod stateful;
 
@@ -30,6 +32,7 @@ use crate::reader::units::Complaint;
 use crate::reader::value::{Data, Place, Value};
 use map::{ENTRIES_MAX, ShardMap};
 use moved::{MovedKey, ShardRebalance};
+use networks::NetworksEntry;
 use ranges::KeyRange;
 use stateful::HoldConfig;
 
@@ -145,7 +148,8 @@ impl ShardKey {
     pub(crate) fn identifies_clients(&self) -> bool {
         !matches!(
             self.source,
-            ShardKeySource::Form(_)
+            ShardKeySource::Country(_)
+                | ShardKeySource::Form(_)
                 | ShardKeySource::Json(_)
                 | ShardKeySource::Random(_)
                 | ShardKeySource::Sni(_)
@@ -176,8 +180,12 @@ one_of! {
         Host(bool) = "host", in true, like true;
         /// The method, as sent.
         Method(bool) = "method", in true, like true;
-        /// The client's address as text; ::ffff:a.b.c.d is written as IPv4.
+        /// The client's address; ::ffff:a.b.c.d is written as IPv4. The function networks compares
+        /// it as an address, all others as text.
         ClientAddress(bool) = "client_address", in true, like true;
+        /// The code of the client's country, such as "DE" (shard rules only; needs geoip). It is
+        /// missing for a private address, a unix socket, and an address that the database lacks.
+        Country(bool) = "country", in true, like true;
         /// A part of the client's certificate (requires client_auth): "subject" as in RFC 4514, or
         /// "fingerprint", its SHA-256 digest.
         ClientCertificate(CertificateField) = "client_certificate", like "subject";
@@ -245,6 +253,10 @@ one_of! {
         /// Ranges of integers, both ends included (other keys are malformed), or of strings,
         /// compared by bytes, "to" excluded. An omitted bound is open.
         Ranges(Vec<KeyRange>) = "ranges", like [{ from = 0, to = 999, group = "app" }];
+        /// Addresses, networks, or "@NAME" for a [[network]]; the longest prefix wins. A country
+        /// loses against every network except 0.0.0.0/0 and ::/0. A key that is not an IP address
+        /// is malformed.
+        Networks(Vec<NetworksEntry>) = "networks", like [{ network = "10.0.0.0/8", group = "app" }];
         /// The key modulo the number of groups in this list. The key may be an integer of any
         /// length; other keys are hashed first.
         Modulo(Vec<TargetRef>) = "modulo", like ["app", "api"];
@@ -452,6 +464,7 @@ impl ShardConfig {
             }
             ShardFunction::Map(map) => found.extend(map.counts()),
             ShardFunction::Modulo(targets) => found.extend(targets.iter().map(|to| (to.0, 1))),
+            ShardFunction::Networks(all) => found.extend(all.iter().map(|to| (to.destination, 1))),
             ShardFunction::Prefix(all) => found.extend(all.iter().map(|to| (to.destination, 1))),
             ShardFunction::Ranges(all) => found.extend(all.iter().map(|to| (to.destination, 1))),
         }
@@ -479,6 +492,26 @@ impl ShardConfig {
         let named = other.named_beside_maps();
         found.retain(|to| !named.contains(to) && !other.maps().any(|map| map.leads_to(*to)));
         found
+    }
+
+    /// Reports whether requests have the same keys in both rules.
+    pub(crate) fn has_same_keys(&self, other: &ShardConfig) -> bool {
+        self.key == other.key && self.key_bytes_max == other.key_bytes_max
+    }
+
+    /// Reports whether the key of the rule or of its handover has the client's country.
+    #[must_use]
+    pub fn has_country_key(&self) -> bool {
+        let previous = self.handover.iter().flat_map(|before| &before.key);
+        previous
+            .chain(&self.key)
+            .any(|key| matches!(key.source, ShardKeySource::Country(_)))
+    }
+
+    /// Returns the names of the networks in the rule and in its handover.
+    pub fn named_networks(&self) -> impl Iterator<Item = &Arc<str>> {
+        let previous = self.handover.iter().map(|before| &before.function);
+        previous.chain([&self.function]).flat_map(networks::names)
     }
 
     /// Returns the map of the rule and that of its handover, as far as it has them.
@@ -566,9 +599,8 @@ impl ShardFunction {
             }
             ShardFunction::Map(_) => BTreeSet::new(),
             ShardFunction::Modulo(targets) => targets.iter().map(|target| target.0).collect(),
-            ShardFunction::Prefix(entries) => {
-                entries.iter().map(|entry| entry.destination).collect()
-            }
+            ShardFunction::Networks(all) => all.iter().map(|entry| entry.destination).collect(),
+            ShardFunction::Prefix(all) => all.iter().map(|entry| entry.destination).collect(),
             ShardFunction::Ranges(ranges) => ranges.iter().map(|range| range.destination).collect(),
         }
     }
@@ -593,6 +625,8 @@ fn check(shard: &mut ShardConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
         Some(_) => {}
     }
     check_function(&shard.function, keys, reader);
+    networks::check_key(shard, keys, reader);
+    key_type::check_entries(shard, keys, reader);
     moved::check_rebalance(shard, keys, reader);
     stateful::check(shard, keys, reader);
     if let (Some(before), Some(keys)) = (&shard.handover, keys.get("handover")) {
@@ -676,6 +710,9 @@ fn is_joined(text: &str, values: usize) -> bool {
 fn check_key(key: &mut ShardKey, keys: &Value<'_>, reader: &mut Reader<'_>) {
     intent::check(keys, "header", intent::header_name, reader);
     intent::check(keys, "query", intent::parameter_name, reader);
+    if let Some(written) = keys.get("country") {
+        reader.require_geoip(written.place);
+    }
     if !key.is_in_body() {
         let what = "applies only to json and form";
         let fix = "remove it, or take the key from json";
@@ -720,9 +757,13 @@ fn check_function(function: &ShardFunction, keys: &Value<'_>, reader: &mut Reade
     if let (ShardFunction::Ranges(ranges), Some(list)) = (function, keys.get("ranges")) {
         ranges::check(ranges, list, reader);
     }
+    if let (ShardFunction::Networks(entries), Some(list)) = (function, keys.get("networks")) {
+        networks::check(entries, list, reader);
+    }
     let spread = keys.get("hash").and_then(|hash| hash.get("groups"));
     for (list, max) in [
         (keys.get("map"), ENTRIES_MAX),
+        (keys.get("networks"), ENTRIES_MAX),
         (keys.get("prefix"), ENTRIES_MAX),
         (keys.get("ranges"), ENTRIES_MAX),
         (keys.get("modulo"), GROUPS_MAX),

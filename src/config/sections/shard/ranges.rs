@@ -31,6 +31,16 @@ pub enum Bound {
     String(Arc<str>),
 }
 
+impl Bound {
+    #[must_use]
+    pub fn as_str(&self) -> Option<&str> {
+        match self {
+            Bound::Integer(_) => None,
+            Bound::String(text) => Some(text),
+        }
+    }
+}
+
 impl Field for Bound {
     type Rule = ();
 
@@ -91,7 +101,7 @@ impl KeyRange {
         (from, to)
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let from = bound_literal(self.from.as_ref());
         let to = bound_literal(self.to.as_ref());
         let dots = if self.has_string_bounds() {

@@ -33,7 +33,6 @@ use super::node::buffer::BufferLimit;
 use super::rate_limit::RateLimit;
 use super::rules::{RequestRules, ResponseRules, response};
 use crate::Config;
-use crate::reader::address::Network;
 use crate::reader::fields::{Bytes, SECOND};
 use crate::reader::intent;
 use crate::reader::macros::section;
@@ -42,11 +41,13 @@ use crate::reader::references::{GroupRef, ListenerRef};
 use crate::reader::switch::Switch;
 use crate::reader::text::site_name;
 use crate::reader::value::Value;
+use crate::sections::network::NetworkEntry;
 use access_log::SiteAccessLog;
 use authentication::{Authentication, ForwardAuth};
 use certificate::SiteCertificate;
 use compression::Compression;
 use cors::Cors;
+use defaults::InheritedAllow;
 use defaults::{KnownDefaults, SITE_DEFAULTS};
 use mirror::MirrorConfig;
 use replies::ErrorPage;
@@ -100,9 +101,11 @@ section! {
         priority: Priority = Priority::Normal;
         /// Addresses or networks of the clients that may use the site; others get 403. Without this
         /// key, all clients may use it.
-        allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];
+        allow: Vec<NetworkEntry>, distinct 4096, like ["10.0.0.0/8", "fd00::/8"];
+        inherited_allow: InheritedAllow;
         /// Addresses or networks of clients that may not use the site, even if allow contains them.
-        deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];
+        /// In each list of networks, "@NAME" stands for a [[network]].
+        deny: Vec<NetworkEntry>, distinct 4096, like ["192.0.2.0/24"];
         /// Rate limits for each client. Requests beyond them get 429 with Retry-After.
         rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
             requests = 100, burst = 200
@@ -184,6 +187,22 @@ impl SiteConfig {
             [] => vec![None],
             hosts => hosts.iter().map(Some).collect(),
         }
+    }
+
+    /// Reports whether a list of the site or of its routes refers to a `[[network]]`.
+    #[must_use]
+    pub fn uses_named_networks(&self) -> bool {
+        let mut lists = vec![&self.allow, &self.inherited_allow.0, &self.deny];
+        lists.extend(self.rate_limits.iter().map(|limit| &limit.exempt));
+        for route in &self.routes {
+            lists.extend([&route.allow, &route.deny, &route.client_address]);
+            lists.extend(route.not.iter().map(|excluded| &excluded.client_address));
+            lists.extend(route.rate_limits.iter().map(|limit| &limit.exempt));
+        }
+        lists
+            .into_iter()
+            .flatten()
+            .any(|entry| entry.name().is_some())
     }
 
     fn access_lists(&self) -> ClientLists<'_> {

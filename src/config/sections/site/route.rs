@@ -17,7 +17,6 @@ use super::cors::{self, Cors};
 use super::mirror::{self, MirrorConfig};
 use super::replies::{ErrorPage, FixedResponse, Redirect};
 use super::{SiteConfig, SiteLimits, bypassed_routes};
-use crate::reader::address::Network;
 use crate::reader::declare::Section as _;
 use crate::reader::intent;
 use crate::reader::macros::{choices, one_of, section, strings};
@@ -35,6 +34,7 @@ use crate::sections::access::ClientLists;
 use crate::sections::group::RETRIES_MAX;
 use crate::sections::group::queue::Priority;
 use crate::sections::listener::DestinationRef;
+use crate::sections::network::NetworkEntry;
 use crate::sections::node::buffer::BufferLimit;
 use crate::sections::rate_limit::RateLimit;
 use crate::sections::rules::{RequestRules, ResponseRules};
@@ -96,7 +96,7 @@ section! {
         target: Vec<TargetCondition>, distinct 16, like [{ part = "query", regex = "^debug" }];
         /// Addresses or networks of clients. Unlike allow, this is a condition: other clients may
         /// match later routes.
-        client_address: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        client_address: Vec<NetworkEntry>, distinct 4096, like ["10.0.0.0/8"];
         /// The server name in the client's TLS handshake (SNI), or a list, written like host.
         /// A client can ask for one name and send a request for another, so a route that protects
         /// something needs `host`.
@@ -108,9 +108,9 @@ section! {
         /// rules of a route can be evaded if the backend finds the same file under another path
         /// that does not match here: if it ignores letter case (Express, IIS) or ";x" (Tomcat),
         /// reads "%5C" as "/" (IIS), or decodes twice.
-        allow: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        allow: Vec<NetworkEntry>, distinct 4096, like ["10.0.0.0/8"];
         /// Clients that may not use this route, even if allow contains them.
-        deny: Vec<Network>, distinct 4096, like ["192.0.2.0/24"];
+        deny: Vec<NetworkEntry>, distinct 4096, like ["192.0.2.0/24"];
         /// Rate limits for each client on this route.
         rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
             requests = 5, per = "1m"
@@ -192,7 +192,7 @@ section! {
         /// Tests of the path and query as the client sent them.
         target: Vec<TargetCondition>, distinct 16, like { part = "query", regex = "^debug" };
         /// Addresses or networks of the clients to exclude.
-        client_address: Vec<Network>, distinct 4096, like ["10.0.0.0/8"];
+        client_address: Vec<NetworkEntry>, distinct 4096, like ["10.0.0.0/8"];
         /// Server names (SNI) to exclude.
         sni: Vec<HostPattern>, distinct 4096, like "api.example.org";
     }
@@ -496,9 +496,12 @@ fn check_contradictions(tests: &[Value<'_>], reader: &mut Reader<'_>) {
 
 /// Warns if the `allow` of a route admits none of its clients, or if its paths leave others open.
 fn check_allow(route: &RouteConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    let is_admitted = |client: &Network| {
+    let is_admitted = |client: &NetworkEntry| {
         let mut allowed = route.allow.iter();
-        allowed.any(|allowed| allowed.covers(client) || client.covers(allowed))
+        client.name().is_some()
+            || allowed.any(|allowed| {
+                allowed.name().is_some() || allowed.covers(client) || client.covers(allowed)
+            })
     };
     if let Some(written) = keys.get("client_address")
         && (1..=PATTERNS_COMPARED_MAX).contains(&(route.allow.len() * route.client_address.len()))

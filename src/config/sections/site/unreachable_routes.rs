@@ -9,9 +9,9 @@ use std::hash::Hash;
 use std::iter;
 use std::sync::Arc;
 
-use crate::reader::address::Network;
 use crate::reader::problem::{ProblemKind, Reader};
 use crate::reader::value::{Place, Value};
+use crate::sections::network::NetworkEntry;
 use crate::sections::site::SiteConfig;
 use crate::sections::site::route::{
     CertificateCondition, ExcludedRequests, HeaderCondition, HostPattern, QueryCondition,
@@ -39,7 +39,7 @@ pub(crate) enum OtherCondition {
     Target(TargetCondition),
     Certificate(CertificateCondition),
     Not(Box<ExcludedRequests>),
-    Clients(Vec<Network>),
+    Clients(Vec<NetworkEntry>),
     Names(Vec<HostPattern>),
 }
 

@@ -209,6 +209,7 @@ fn wording(kind: AttentionKind) -> (&'static str, &'static str) {
             "certificates are unusable or expire soon",
             "weir ctl certificate list",
         ),
+        Kind::NetworkFile => ("files of networks are unusable", "correct the file"),
         Kind::TokenKeys => (
             "issuers of tokens cannot be reached",
             "check jwt.issuer or jwt.keys_url from this host; weir follows no redirect",

@@ -71,6 +71,16 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
         )
         .advise(DAMAGE_ADVICE);
     }
+    for (file, state) in snapshot.facts.resolved.networks.iter() {
+        if let Some(problem) = state.problem() {
+            let severity = if state.content.is_some() {
+                Warning
+            } else {
+                Critical
+            };
+            list.add(severity, Kind::NetworkFile, format!("{file}: {problem}"));
+        }
+    }
     let now = Duration::from_millis(status.at_ms);
     certificates(list, &snapshot.facts.resolved.tls.files, now);
 }
@@ -199,10 +209,10 @@ fn other_node(list: &mut AttentionList, member: &Member) {
         list.add(Warning, Kind::Node, text).about(subject());
     }
     if member.certificates_differ {
-        let text = format!("node {name} has other certificates than this one");
+        let text = format!("node {name} has other certificates or files of networks than this one");
         list.add(Warning, Kind::Node, text)
             .about(subject())
-            .advise("compare the output of weir ctl certificate list on both nodes");
+            .advise("compare weir ctl certificate list, network.file and geoip on both nodes");
     }
     if let Some(seconds) = member.clock_ahead_seconds {
         let way = if seconds < 0 { "behind" } else { "ahead" };

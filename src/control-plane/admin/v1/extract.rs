@@ -148,6 +148,7 @@ impl FromRequestParts<Arc<ApiContext>> for ObjectPathParam {
             [("site", site), ("route", _)] => Family::Routes(site.into()),
             [("site", _)] => Family::Sites,
             [("listener", _)] => Family::Listeners,
+            [("network", _)] => Family::Networks,
             [("shard", _)] => Family::Shards,
             [("certificate", _)] => Family::Certificates,
             _ => Family::Settings,
@@ -171,6 +172,7 @@ impl<S: Send + Sync> FromRequestParts<S> for CollectionPathParam {
             match parts.uri.path().rsplit('/').next() {
                 Some("backends") => Family::Backends(of.into()),
                 Some("groups") => Family::Groups,
+                Some("networks") => Family::Networks,
                 Some("routes") => Family::Routes(of.into()),
                 Some("shards") => Family::Shards,
                 Some("sites") => Family::Sites,

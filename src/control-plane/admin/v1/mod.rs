@@ -266,6 +266,22 @@ endpoints! {
         delete "/v1/listeners/{listener}" => objects::remove as remove_listener for Admin, remove();
     }
 
+    /// The [[network]] sections of the configuration.
+    networks {
+        /// List all networks
+        get "/v1/networks" => objects::list as list_networks for Viewer, list();
+        /// Get a network
+        get "/v1/networks/{network}" => objects::read as read_network for Viewer, read();
+        /// Create or replace a network
+        put "/v1/networks/{network}" => objects::write as write_network for Admin,
+            write("Network"), force(), position();
+        /// Change keys of a network
+        patch "/v1/networks/{network}" => objects::merge as merge_network for Admin,
+            merge(), force();
+        /// Remove a network
+        delete "/v1/networks/{network}" => objects::remove as remove_network for Admin, remove();
+    }
+
     /// The [[site]] sections of the configuration. The site site_defaults holds the settings of all
     /// sites.
     sites {

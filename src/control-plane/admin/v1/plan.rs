@@ -19,8 +19,8 @@ use weir_control::health::HealthHandle;
 use weir_document::footprint::{Footprint, Unaffordable, charge_change, undo_bytes};
 use weir_document::{
     CheckedDocument, Document, HANDOVER_KEY, ObjectError, ObjectPath, Operation, Section, as_list,
-    check_moves, hide_past_values, require_effect, require_open_routes, validate_change,
-    validate_trial,
+    check_moves, hide_past_values, require_effect, require_fitting_entries, require_open_routes,
+    validate_change, validate_trial,
 };
 use weir_planner::compare::{Comparison, KEYS_DEFAULT, KeySample, RuleChange, SamplingMethod};
 use weir_planner::dry_run;
@@ -256,16 +256,16 @@ pub(super) fn replacement_warnings(current: &Document, ops: &[Operation]) -> Vec
                 "{path} already exists with another address, which this change replaces"
             ));
         }
-        for key in ["allow", "deny"] {
+        for key in ["allow", "deny", "addresses"] {
             if let Some((client, network)) = first_covered(old, value, key) {
                 warnings.push(format!(
                     "{path}: {key} still has {network}, which contains {client}"
                 ));
             }
         }
-        for key in ["allow", "deny", "hosts"] {
-            // Without the other two nobody is left out, and they have warnings of their own.
-            let is_set = |list: &Value| key == "deny" || !list.is_null();
+        for key in ["allow", "deny", "addresses", "hosts"] {
+            // Without allow and hosts nobody is left out, and they have warnings of their own.
+            let is_set = |list: &Value| matches!(key, "deny" | "addresses") || !list.is_null();
             if (is_put || value.get(key).is_some_and(is_set))
                 && let Some(dropped) = first_dropped(old, value, key)
             {
@@ -283,7 +283,7 @@ pub(super) fn replacement_warnings(current: &Document, ops: &[Operation]) -> Vec
 fn file_warnings(before: &Document, after: &Document) -> Vec<String> {
     let mut warnings = Vec::new();
     for (path, value) in after.changed_objects(before) {
-        for key in ["allow", "deny"] {
+        for key in ["allow", "deny", "addresses"] {
             if warnings.len() < NAMED_MAX
                 && let Some(old) = before.value(path)
                 && let Some(dropped) = first_dropped(old, value, key)
@@ -398,6 +398,7 @@ fn validated(
         None => stored,
     };
     require_open_routes(config, &planned).map_err(ChangeError::Invalid)?;
+    require_fitting_entries(config, &planned, &applied.ops).map_err(ChangeError::Invalid)?;
     Ok(planned)
 }
 

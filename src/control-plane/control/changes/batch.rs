@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use weir_document::footprint::{MemoryAllowance, Unaffordable};
 use weir_document::{
-    Damage, Document, Operation, check_moves, require_effect, require_open_routes, validate_change,
+    Damage, Document, Operation, check_moves, require_effect, require_fitting_entries,
+    require_open_routes, validate_change,
 };
 use weir_planner::dry_run::rebuilt_bytes;
 use weir_runtime::clock::unix_time;
@@ -175,6 +176,8 @@ fn evaluate(
     yield_to_workers();
     let after = after.map_err(ChangeError::Invalid)?;
     require_open_routes(&before.config, &after.config).map_err(ChangeError::Invalid)?;
+    require_fitting_entries(&before.config, &after.config, &request.ops)
+        .map_err(ChangeError::Invalid)?;
     if after.document.changed_states(&before.document).is_none() {
         request
             .conditions

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
-use weir_config::{BackendConfig, Clash, Config, Members};
+use weir_config::{BackendConfig, Clash, Config, Members, NetworkFile};
 use weir_planner::discovered::{Discovered, Resolved};
 use weir_runtime::clock::sleep_until_some;
 use weir_runtime::task::spawn;
@@ -17,7 +17,10 @@ use weir_telemetry::stats::ControlStats;
 use weir_tls::{SelfSigned, TlsFiles};
 
 use crate::certificates::{CertificatePlaces, CertificateWatch};
-use crate::discovery::files::{BackendsFile, FileVersion, WatchedFiles, summarize_errors};
+use crate::discovery::files::{
+    self, BackendsFile, BackendsResult, FileVersion, WatchedFiles, summarize_errors,
+};
+use crate::discovery::networks::{self, NetworkReading, NetworkResult};
 use crate::discovery::resolve_config::{ConfigLookup, LookedUpNames, ResolvedConfig};
 use crate::discovery::resolver::{self, Asker, Follower, ROUND_TIMEOUT, Resolutions};
 use crate::handle::Handle;
@@ -37,7 +40,8 @@ pub(crate) struct Discovery {
     /// The configuration with the backends from its files.
     merged: Config,
     follower: Follower,
-    files: WatchedFiles,
+    files: WatchedFiles<PathBuf, BackendsResult>,
+    network_files: WatchedFiles<NetworkFile, NetworkResult>,
     /// The version of each file that was last read.
     stamps: BTreeMap<PathBuf, FileVersion>,
     new: Option<NewBackends>,
@@ -61,6 +65,7 @@ pub(super) enum DiscoveryEvent {
     Names(Resolutions),
     /// The names of the new backends of a file.
     NamesOfFile(Resolutions),
+    Networks(NetworkReading),
     /// A table that had to wait is due.
     TableDue,
 }
@@ -79,7 +84,8 @@ impl Discovery {
             members: Members::default(),
             merged: config.clone(),
             follower: Follower::new(&config.dns, handle.health().clone(), handle.names.clone()),
-            files: WatchedFiles::new(),
+            files: WatchedFiles::new(|path: &PathBuf| files::read(path)),
+            network_files: WatchedFiles::new(networks::read),
             stamps: BTreeMap::new(),
             new: None,
             certificates,
@@ -131,6 +137,15 @@ impl Discovery {
         {
             self.add_names(&round);
         }
+    }
+
+    /// Returns the errors of the files of networks that have never been usable.
+    pub(super) fn unusable_networks(&self) -> Vec<String> {
+        let files = self.resolved.networks.iter();
+        files
+            .filter(|(_, state)| state.content.is_none())
+            .filter_map(|(file, state)| Some(format!("{file}: {}", state.error.as_ref()?)))
+            .collect()
     }
 
     /// Reports whether a name has had no result yet. Until then, the node is not ready.
@@ -211,6 +226,17 @@ impl Discovery {
         if config.dns != self.merged.dns || !config.has_same_backend_names(&self.merged) {
             self.follower.follow(config);
         }
+        let mut stamps: BTreeMap<_, _> = resolved
+            .networks
+            .keys()
+            .map(|file| (file.clone(), None))
+            .collect();
+        for reading in &found.networks {
+            stamps
+                .entry(reading.path.clone())
+                .and_modify(|stamp| *stamp = reading.stamp);
+        }
+        self.network_files.follow(stamps);
         (self.members, self.merged, self.resolved) = (found.members, found.merged, resolved);
         self.watch(&found.round, found.places);
     }
@@ -258,6 +284,7 @@ impl Discovery {
             round = self.follower.next(&self.merged, &self.resolved) => {
                 DiscoveryEvent::Names(round)
             }
+            reading = self.network_files.next() => DiscoveryEvent::Networks(reading),
             files = self.certificates.next() => DiscoveryEvent::Certificates(files),
             () = sleep_until_some(self.publish_at) => DiscoveryEvent::TableDue,
         }
@@ -273,6 +300,7 @@ impl Discovery {
                 self.log_failures(&round);
                 self.set_backends(new.path, new.backends, &round, config)
             }),
+            DiscoveryEvent::Networks(reading) => self.networks_read(&reading),
             DiscoveryEvent::TableDue => true,
         }
     }
@@ -335,6 +363,16 @@ impl Discovery {
             tracing::info!(certificates, "certificates changed");
         }
         has_changed
+    }
+
+    /// Adopts a file of networks that was read again, and reports whether its state differs.
+    fn networks_read(&mut self, reading: &NetworkReading) -> bool {
+        // The file may have left the configuration.
+        let Some(state) = Arc::make_mut(&mut self.resolved.networks).get_mut(&reading.path) else {
+            return false;
+        };
+        let previous = std::mem::replace(state, networks::follow(state, reading));
+        previous != *state
     }
 
     /// Handles a file that was read again, and reports whether new backends were adopted. If they

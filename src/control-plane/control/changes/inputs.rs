@@ -186,7 +186,11 @@ impl Changes {
         let newest = self.store.newest_shared();
         let mut states = states.into_iter();
         let mut state = states.next();
-        while let Err(rejected) = self.publish_first(before, is_takeover).await {
+        loop {
+            self.discover_first(before, is_takeover).await?;
+            let Err(rejected) = self.publish_first(before, is_takeover).await else {
+                break;
+            };
             state = Some(self.go_back(&mut states, before, &rejected)?);
         }
         // A state that was tried first may have left its backends in use.
@@ -203,15 +207,27 @@ impl Changes {
         Ok(())
     }
 
+    /// Reads the files of the first table, and looks up its names.
+    ///
+    /// # Errors
+    /// If a file of networks cannot be used, and either the old process of an upgrade may still
+    /// have its content, or no store says what to serve.
+    async fn discover_first(&mut self, before: &HandedState, is_takeover: bool) -> io::Result<()> {
+        let config = &self.current.config;
+        let inherited = self.handle.names.inherit(&before.names);
+        self.discovery.start(config, inherited, is_takeover).await;
+        let errors = self.discovery.unusable_networks();
+        if !errors.is_empty() && (is_takeover || config.store.is_none()) {
+            return Err(io::Error::other(errors.join("; ")));
+        }
+        Ok(())
+    }
+
     async fn publish_first(
         &mut self,
         before: &HandedState,
         is_takeover: bool,
     ) -> Result<(), PlanError> {
-        let inherited = self.handle.names.inherit(&before.names);
-        self.discovery
-            .start(&self.current.config, inherited, is_takeover)
-            .await;
         let epoch = self.handle.snapshot().epoch;
         let (config, resolved) = self.discovery.config();
         let prepared = self.tables.borrow_mut().prepare(config, resolved, epoch)?;

@@ -281,12 +281,18 @@ impl Changes {
             ),
             _ => (origin.is_reload(), Vec::new()),
         };
+        // Every node needs the files of networks, but what is stored already must be served.
+        let needs_networks = !origin.is_stored();
         self.lookups.start(origin, next, self.revision, async move {
             if needs_files {
                 lookup.check_certificates().await?;
             }
             lookup.certificates.check(written).await?;
-            Ok(lookup.run(asker).await)
+            let found = lookup.run(asker).await;
+            if needs_networks {
+                found.check_networks()?;
+            }
+            Ok(found)
         });
     }
 

@@ -10,6 +10,7 @@ use weir_runtime::clock::unix_millis;
 use weir_state::LifecyclePhase;
 use weir_store::{Following, Reachability};
 
+use crate::discovery::networks;
 use crate::handle::Handle;
 use crate::tables::metadata::TableMetadata;
 use crate::tables::publisher::PublishProgress;
@@ -40,7 +41,8 @@ impl OwnState {
             backends_hash: view.as_ref().map_or(0, |view| view.backends_hash),
             certificates_hash: certificates
                 .first_chunk()
-                .map_or(0, |first| u64::from_be_bytes(*first)),
+                .map_or(0, |first| u64::from_be_bytes(*first))
+                ^ networks::digest(&snapshot.facts.resolved.networks),
             workers: progress.adopted_epochs(),
             load: view
                 .as_ref()

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use weir_balance::admission::access::AccessRules;
 use weir_balance::table::Table;
 use weir_cluster::{Moment, NodePhase, NodeState, RevisionLag};
 use weir_health::tracker::Shortfall;
@@ -62,6 +63,16 @@ impl ClusterReadiness {
             }
             if metadata.token_keys().iter().any(|keys| keys.count == 0) {
                 shortfalls.push(token_shortfall(&metadata.table));
+            }
+            let snapshot = handle.snapshot();
+            if snapshot
+                .facts
+                .resolved
+                .networks
+                .values()
+                .any(|file| file.content.is_none())
+            {
+                shortfalls.push(network_shortfall(&metadata.table));
             }
         }
         // A node that gets no clients anyway must not make another one unready.
@@ -134,6 +145,32 @@ fn token_shortfall(table: &Table) -> Shortfall {
         }
     }
     Shortfall::new("has no keys of an issuer of tokens", lost, all)
+}
+
+/// Returns the shortfall of a node whose access rules lack a file. Each site counts alike, and so
+/// does a listener without sites.
+fn network_shortfall(table: &Table) -> Shortfall {
+    let mut lost = 0;
+    let mut all = 0;
+    for listener in table.listeners.iter().flatten() {
+        let count = listener.sites.len().max(1);
+        all += count;
+        if listener
+            .clients
+            .access
+            .as_ref()
+            .is_some_and(AccessRules::lacks_file)
+        {
+            lost += count;
+        } else {
+            let rules = listener
+                .sites
+                .iter()
+                .filter_map(|site| site.access.as_deref());
+            lost += rules.filter(|rules| rules.lacks_file()).count();
+        }
+    }
+    Shortfall::new("cannot read a file of networks", lost, all)
 }
 
 /// Reports whether half of the nodes that serve have made another configuration of this revision.

@@ -53,9 +53,9 @@ impl Warnings {
         if self.lasts("certificates", !others.is_empty(), EQUAL_WITHIN, now) {
             tracing::warn!(
                 nodes = others.join(", "),
-                "nodes have other certificates than this one: make cert_file and \
-                 certificate_directory equal, or store the certificates with weir ctl \
-                 certificate add"
+                "nodes have other certificates or files of networks than this one: make cert_file, \
+                 certificate_directory, network.file and geoip equal, or store the certificates \
+                 with weir ctl certificate add"
             );
         }
         let others = roll.other_clocks(now, unix_time());

@@ -1,17 +1,19 @@
 //! Resolves the external parts of a configuration before it is planned: reads its certificates and
-//! its files of backends, then looks up the host names in the configuration and in these files.
+//! its files of backends and networks, then looks up the host names in the configuration and in
+//! these files.
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use weir_config::{Config, Members};
-use weir_planner::discovered::Resolved;
+use weir_config::{Config, Members, NetworkFile};
+use weir_planner::discovered::{LoadedFile, Resolved};
 use weir_runtime::task::spawn_blocking;
 use weir_tls::TlsFiles;
 
 use crate::certificates::{CertificatePlaces, CertificateReader};
 use crate::changes::request::ChangeError;
 use crate::discovery::files::{self, BackendsFile};
+use crate::discovery::networks::{self, NetworkReading};
 use crate::discovery::resolver::{self, Asker, LookupLimits, Question, Resolutions};
 
 /// A lookup of the files and names of one configuration.
@@ -41,6 +43,8 @@ pub(crate) struct ResolvedConfig {
     pub(crate) places: Arc<CertificatePlaces>,
     /// Files that were read.
     pub(crate) readings: Vec<BackendsFile>,
+    /// Files of networks that were not known before.
+    pub(crate) networks: Vec<NetworkReading>,
     /// The backends of every file in the configuration.
     pub(crate) members: Members,
     /// The configuration with the backends from its files.
@@ -55,7 +59,31 @@ impl ResolvedConfig {
     pub(crate) fn resolved(&self, before: &Resolved) -> Resolved {
         let mut known = self.round.added_to(before);
         known.tls.files = Arc::clone(&self.certificates);
+        let files = self.merged.network_files();
+        if !known.networks.keys().eq(&files) {
+            let loaded = Arc::make_mut(&mut known.networks);
+            for reading in &self.networks {
+                // Another change may have added the file since, whose watch has the newer content.
+                loaded
+                    .entry(reading.path.clone())
+                    .or_insert_with(|| networks::follow(&LoadedFile::default(), reading));
+            }
+            loaded.retain(|file, _| files.contains(file));
+        }
         known
+    }
+
+    /// Checks the files of networks that the configuration adds.
+    ///
+    /// # Errors
+    /// If a file cannot be used, because the clients that depend on it would be rejected.
+    pub(crate) fn check_networks(&self) -> Result<(), ChangeError> {
+        let errors: Vec<String> = self.networks.iter().filter_map(networks::error).collect();
+        if errors.is_empty() {
+            Ok(())
+        } else {
+            Err(ChangeError::Machine(errors.join("; ")))
+        }
     }
 }
 
@@ -70,6 +98,7 @@ impl ConfigLookup {
     ) -> Option<ResolvedConfig> {
         let places = Arc::clone(&self.places);
         let (mut readings, mut round, mut certificates) = Default::default();
+        let mut networks = Vec::new();
         if let Some(found) = found {
             // A file may have changed since, and was then read again.
             for (path, members) in found.members {
@@ -78,9 +107,12 @@ impl ConfigLookup {
             self.resolved = found.round.added_to(&self.resolved);
             self.names = LookedUpNames::Unknown;
             certificates = (found.places == places).then_some(found.certificates);
-            (readings, round) = (found.readings, found.round);
+            (readings, networks, round) = (found.readings, found.networks, found.round);
         }
-        if self.names == LookedUpNames::All || !self.unread().is_empty() {
+        if self.names == LookedUpNames::All
+            || !self.unread().is_empty()
+            || !self.unread_networks(&networks).is_empty()
+        {
             return None;
         }
         let certificates = certificates.or_else(|| self.certificates.latest_files(&places))?;
@@ -91,6 +123,7 @@ impl ConfigLookup {
         complete.then(|| ResolvedConfig {
             places,
             readings,
+            networks,
             members: std::mem::take(&mut self.members),
             merged,
             round,
@@ -119,6 +152,7 @@ impl ConfigLookup {
     /// Reads unknown files and looks up names.
     pub(crate) async fn run(mut self, asker: Asker) -> ResolvedConfig {
         let certificates = self.certificates.read(Arc::clone(&self.places)).await;
+        let networks = networks::read_all(self.unread_networks(&[])).await;
         let readings = files::read_all(self.unread()).await;
         for reading in &readings {
             let found = reading.result.as_deref().unwrap_or_default();
@@ -136,6 +170,7 @@ impl ConfigLookup {
         ResolvedConfig {
             places: self.places,
             readings,
+            networks,
             members: self.members,
             merged,
             round,
@@ -146,6 +181,16 @@ impl ConfigLookup {
     fn unread(&self) -> Vec<PathBuf> {
         let mut files = self.config.backends_files();
         files.retain(|path| !self.members.contains_key(path));
+        files.into_iter().collect()
+    }
+
+    /// Returns the files of networks that are neither known nor among these readings.
+    fn unread_networks(&self, readings: &[NetworkReading]) -> Vec<NetworkFile> {
+        let mut files = self.config.network_files();
+        files.retain(|file| !self.resolved.networks.contains_key(file));
+        for reading in readings {
+            files.remove(&reading.path);
+        }
         files.into_iter().collect()
     }
 

@@ -14,8 +14,8 @@ use super::shared_map::{MAP_KEY, SharedMap, entry_keys};
 use crate::{Document, Entry, HANDOVER_KEY, ObjectError, ObjectPath, OperationError, Section};
 
 /// Settings of a shard rule that decide which group gets a request.
-const MAPPING_KEYS: [&str; 7] = [
-    "default", "hash", "key", "map", "modulo", "prefix", "ranges",
+const MAPPING_KEYS: [&str; 8] = [
+    "default", "hash", "key", "map", "modulo", "networks", "prefix", "ranges",
 ];
 
 /// Keys with their destinations, such as `{"group": "g"}`; `None` for a key without an entry.

@@ -110,6 +110,7 @@ fn find_moves<'d>(
     rules
         .filter_map(|(path, rule)| search.in_rule(path, rule, ops))
         .chain(search.in_courses())
+        .chain(search.in_networks())
         .collect()
 }
 
@@ -153,6 +154,21 @@ impl<'d> MoveSearch<'d> {
         Some(UnheldMove {
             description: format!(
                 "this change could route {requests} into or out of a stateful shard rule"
+            ),
+            crosses_hold: self.has_holds(),
+            advice: MOVE_ADVICE,
+        })
+    }
+
+    fn in_networks(&self) -> Option<UnheldMove> {
+        let name = self
+            .after
+            .config
+            .changed_network(self.before.config, &self.guarded)?;
+        Some(UnheldMove {
+            description: format!(
+                "this change of networks/{name} could route requests into or out of a stateful \
+                 shard rule"
             ),
             crosses_hold: self.has_holds(),
             advice: MOVE_ADVICE,

@@ -48,7 +48,7 @@ hash = { groups = [{ group = "g0" }, { group = "g1" }] }
 [[shard]]
 name = "by-address"
 key = { client_address = true }
-map = [{ key = "a", group = "g1" }]
+map = [{ key = "::a", group = "g1" }]
 missing = { group = "g0" }
 [[site]]
 name = "s0"
@@ -249,7 +249,7 @@ fn set_entry(rule: &str, key: &str, destination: Option<Value>) -> Operation {
 fn map_entry() -> impl Strategy<Value = Operation> {
     let parts = (
         select(vec!["by-address", "by-address", "new"]),
-        select(vec!["a", "b", "c", ""]),
+        select(vec!["::a", "::b", "c", ""]),
         prop::option::of(action()),
     );
     parts.prop_map(|(rule, key, to)| set_entry(rule, key, to.map(Value::Object)))
@@ -385,7 +385,7 @@ fn routing(table: &Table) -> BTreeSet<String> {
         found.insert(format!(
             "{} {:?}",
             rule.name,
-            ["a", "b", "c"].map(|key| place(table, rule, key))
+            ["a", "b", "c", "::a", "::b"].map(|key| place(table, rule, key))
         ));
     }
     found
@@ -536,7 +536,7 @@ fn changes_of_sites_and_groups_read_nothing_else() {
             vec![],
         ),
         (
-            set_entry("by-address", "b", Some(json!({"group": "g0"}))),
+            set_entry("by-address", "::b", Some(json!({"group": "g0"}))),
             vec![],
         ),
         (
@@ -588,9 +588,9 @@ fn simulated_entries_of_a_long_map_are_stored_validated_and_routed_like_the_whol
         let process = Section::new();
         // The length crosses that from which a map is stored in blocks.
         let mut model: BTreeMap<String, &str> =
-            (0..258).map(|key| (format!("k{key}"), "g0")).collect();
-        let mut map = vec![json!({"key": ["k0", "k1", "k2"], "group": "g0"})];
-        map.extend((3..258).map(|key| json!({"key": format!("k{key}"), "group": "g0"})));
+            (0..258).map(|key| (format!("::a{key}"), "g0")).collect();
+        let mut map = vec![json!({"key": ["::a0", "::a1", "::a2"], "group": "g0"})];
+        map.extend((3..258).map(|key| json!({"key": format!("::a{key}"), "group": "g0"})));
         let rule = "shards/by-address";
         let first = split(FILE).unwrap().document;
         let mut document = first.apply(&[patch(rule, json!({"map": map}))]).unwrap();
@@ -599,7 +599,7 @@ fn simulated_entries_of_a_long_map_are_stored_validated_and_routed_like_the_whol
         let mut tables = Tables::new();
         for step in 0..30 {
             let key = format!(
-                "k{}",
+                "::a{}",
                 [0, 1, 2, 3, 100, 257, 258, 259][rng.below(8) as usize]
             );
             let group = [None, Some("g0"), Some("g1"), Some("g3")][rng.below(4) as usize];
@@ -632,7 +632,7 @@ fn simulated_entries_of_a_long_map_are_stored_validated_and_routed_like_the_whol
             );
 
             let [table, fresh] = [tables.plan(&found), Tables::new().plan(&expected)];
-            for key in (0..260).map(|key| format!("k{key}")) {
+            for key in (0..260).map(|key| format!("::a{key}")) {
                 let owner = place(&table, &table.shards[1], &key);
                 assert_eq!(
                     owner.as_ref().map(|text| &text[..2]),

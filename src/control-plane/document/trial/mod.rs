@@ -308,6 +308,7 @@ fn not_for_trial(path: &ObjectPath) -> Option<ObjectError> {
         | ObjectPath::Site(_) => return None,
         ObjectPath::Certificate(_) => ("the TLS handshake comes before a client is known", without),
         ObjectPath::Listener(_) => ("a listener is the same for all of its clients", without),
+        ObjectPath::Network(_) => ("a network is the same for all sites", without),
         ObjectPath::Settings => ("they apply to the whole node", without),
         ObjectPath::Shard(_) => (
             "one key must not have two groups",

@@ -19,7 +19,8 @@ use self::damage::Damage;
 use super::difference::Difference;
 use super::path::{Family, ObjectPath};
 use super::{
-    DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Section, backend_address, changed_keys,
+    DRAIN_KEYS, Document, Entry, HEALTH_KEY, LISTS, Operation, Section, backend_address,
+    changed_keys,
 };
 use crate::shards::shared_map::SharedMap;
 
@@ -104,6 +105,7 @@ fn missing_object(kind: &ProblemKind) -> Option<ObjectPath> {
         ProblemKind::UnknownKey
         | ProblemKind::UnreachableRoute
         | ProblemKind::ClosedRoute { .. }
+        | ProblemKind::MistypedEntry
         | ProblemKind::UnusedGroup(_)
         | ProblemKind::UnusedShard(_)
         | ProblemKind::Other => None,
@@ -176,6 +178,39 @@ pub fn require_open_routes(before: &Config, after: &Config) -> Result<(), Vec<Ob
     };
     let closed = after.warnings.iter().filter(is_new).cloned();
     let errors: Vec<_> = closed.map(ObjectError::from).collect();
+    if errors.is_empty() {
+        Ok(())
+    } else {
+        Err(errors)
+    }
+}
+
+/// Checks that commands add no entry to a shard rule that does not fit the type of its key. A file,
+/// an undo and an abort may, because they can bring back what an earlier version has accepted.
+///
+/// # Errors
+/// The first such entries of each rule.
+pub fn require_fitting_entries(
+    before: &Config,
+    after: &Config,
+    ops: &[Operation],
+) -> Result<(), Vec<ObjectError>> {
+    let mut errors = Vec::new();
+    let written: BTreeSet<&ObjectPath> = ops
+        .iter()
+        .filter(|op| !matches!(op, Operation::AbortHandover { .. }))
+        .map(Operation::path)
+        .collect();
+    let previous = before.shards.objects_not_in(&after.shards);
+    let previous: BTreeMap<_, _> = previous.map(|rule| (&rule.name, &**rule)).collect();
+    for rule in after.shards.objects_not_in(&before.shards) {
+        let path = Family::Shards.member(&rule.name);
+        if written.contains(&path) {
+            for entry in rule.new_mistyped_entries(previous.get(&rule.name).copied()) {
+                errors.push(ObjectError::new(&path, entry.list, entry.what, entry.fix));
+            }
+        }
+    }
     if errors.is_empty() {
         Ok(())
     } else {

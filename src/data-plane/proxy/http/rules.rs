@@ -255,6 +255,9 @@ pub(super) fn with_variables<T>(exchange: &Exchange, edit: impl FnOnce(&Variable
     let facts = exchange.facts();
     edit(&Variables {
         client: facts.and_then(|facts| facts.client),
+        countries: exchange
+            .listener()
+            .map(|listener| &listener.clients.countries),
         certificate: exchange.info().certificate.as_deref(),
         scheme: facts.map_or("", |facts| facts.scheme),
         host: facts.map_or(&[], |facts| &facts.host),

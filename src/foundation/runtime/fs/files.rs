@@ -159,16 +159,26 @@ pub fn read_now(path: &Path, bytes_max: usize) -> io::Result<String> {
 
 /// Reads a regular file as it is. May block.
 pub fn read_verbatim(path: &Path, bytes_max: usize) -> io::Result<String> {
+    String::from_utf8(read_bytes(path, bytes_max)?).map_err(|_| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "stream did not contain valid UTF-8",
+        )
+    })
+}
+
+/// Reads a regular file that need not be text. May block.
+pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let (file, _) = open_regular(path, OFlags::RDONLY)?;
     let length = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
     // With this capacity, one call reads the whole file and a second one detects its end.
-    let mut text = String::with_capacity(length.min(bytes_max) + 1);
-    file.take(bytes_max as u64 + 1).read_to_string(&mut text)?;
-    if text.len() > bytes_max {
+    let mut bytes = Vec::with_capacity(length.min(bytes_max) + 1);
+    file.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > bytes_max {
         let what = format!("larger than {bytes_max} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
     }
-    Ok(text)
+    Ok(bytes)
 }
 
 /// Runs `work` in its own thread, because it may block on a file system. Waits for it at most

@@ -8,9 +8,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_base::address::UNIX_CLIENT;
 use weir_base::fault::Fault;
 use weir_base::limits::SHARD_KEY_BYTES_MAX;
-use weir_config::{IdentityHeaders, Network, RateLimit};
+use weir_config::{IdentityHeaders, RateLimit};
 use weir_hashing::hash_key;
 
 use super::client_limits::{ClientLimits, ClientPermit, hash_of_client};
@@ -23,8 +24,8 @@ use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
 /// The access rules of a listener or a route.
 pub struct AccessRules {
-    /// `None` if all clients may pass.
-    allow: Option<NetworkSet>,
+    /// A client must be in each of these.
+    allow: Box<[NetworkSet]>,
     deny: NetworkSet,
     rates: Box<[ClientRate]>,
 }
@@ -65,16 +66,16 @@ pub struct DeniedBy {
 }
 
 impl AccessRules {
-    /// Creates rules; returns `None` if every client may pass.
+    /// Creates rules; returns `None` if every client may pass. An empty set in `allow` is no rule.
     #[must_use]
     pub fn new(
-        allow: &[Network],
-        deny: &[Network],
+        allow: impl IntoIterator<Item = NetworkSet>,
+        deny: NetworkSet,
         rates: impl Iterator<Item = ClientRate>,
     ) -> Option<AccessRules> {
         let rules = AccessRules {
-            allow: (!allow.is_empty()).then(|| NetworkSet::new(allow)),
-            deny: NetworkSet::new(deny),
+            allow: allow.into_iter().filter(|set| !set.is_empty()).collect(),
+            deny,
             rates: rates.collect(),
         };
         (rules.rejects_addresses() || !rules.rates.is_empty()).then_some(rules)
@@ -83,17 +84,20 @@ impl AccessRules {
     /// Reports whether a client with this address may pass.
     #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
-        let is_allowed = self
-            .allow
-            .as_ref()
-            .is_none_or(|allow| allow.contains(client));
-        is_allowed && !self.deny.contains(client)
+        self.allow.iter().all(|allow| allow.contains(client)) && self.deny.find(client) == Ok(None)
     }
 
     /// Reports whether some addresses may not pass.
     #[must_use]
     pub fn rejects_addresses(&self) -> bool {
-        self.allow.is_some() || !self.deny.is_empty()
+        !self.allow.is_empty() || !self.deny.is_empty()
+    }
+
+    /// Reports whether clients are rejected because a file of networks could not be read.
+    #[must_use]
+    pub fn lacks_file(&self) -> bool {
+        let mut sets = self.allow.iter().chain([&self.deny]);
+        sets.any(|set| set.find(UNIX_CLIENT.ip()).is_err())
     }
 
     /// Returns the rate limits, in the order of the configuration.
@@ -197,12 +201,18 @@ impl ClientRate {
             name: name.into(),
             rule: limit.to_string().into(),
             key: key.filter(|key| *key != KeySource::ClientAddress),
-            exempt: NetworkSet::new(&limit.exempt),
+            exempt: NetworkSet::default(),
             seed,
             owner: RateOwner::new(limits.limit_seed(limit.tenant()), seed),
             pace: Pace::new(limit.requests, limit.per, limit.burst),
             limits: Arc::clone(limits),
         }
+    }
+
+    /// Exempts these clients from the limit.
+    #[must_use]
+    pub fn exempting(self, exempt: NetworkSet) -> ClientRate {
+        ClientRate { exempt, ..self }
     }
 
     /// Shows the limit to operators under another name, which may differ between tables.
@@ -432,22 +442,22 @@ mod tests {
         }
     }
 
-    fn network(address: [u8; 4], bits: u8) -> Network {
-        Network {
+    fn network(address: [u8; 4], bits: u8) -> NetworkSet {
+        NetworkSet::new(&[weir_config::Network {
             address: address.into(),
             bits,
-        }
+        }])
     }
 
     #[test]
     fn denied_network_counts_before_an_allowed_one() {
         let (all, one) = (network([10, 0, 0, 0], 8), network([10, 0, 0, 7], 32));
-        let rules = AccessRules::new(&[all], &[one], std::iter::empty()).unwrap();
+        let rules = AccessRules::new([all], one.clone(), std::iter::empty()).unwrap();
         let admits = |last| rules.admits([10, 0, 0, last].into());
         assert!(admits(6) && !admits(7) && !rules.admits([11, 0, 0, 1].into()));
-        let rules = AccessRules::new(&[], &[one], std::iter::empty()).unwrap();
+        let rules = AccessRules::new([], one, std::iter::empty()).unwrap();
         assert!(rules.admits([11, 0, 0, 1].into()) && !rules.admits([10, 0, 0, 7].into()));
-        assert!(AccessRules::new(&[], &[], std::iter::empty()).is_none());
+        assert!(AccessRules::new([], NetworkSet::default(), std::iter::empty()).is_none());
     }
 
     #[test]
@@ -460,7 +470,7 @@ mod tests {
             ..RateLimit::default()
         };
         let rate = ClientRate::new(&per_minute(3), None, "web/0", &limits);
-        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let rules = AccessRules::new([], NetworkSet::default(), [rate].into_iter()).unwrap();
         let (rate, one, other) = (
             &rules.rates()[0],
             [10, 0, 0, 1].into(),
@@ -516,7 +526,7 @@ mod tests {
         };
         let key = Some(KeySource::Header("x-key".into()));
         let rate = ClientRate::new(&limit, key, "web/0", &limits);
-        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let rules = AccessRules::new([], NetworkSet::default(), [rate].into_iter()).unwrap();
         let check = |last, key| {
             let client = [10, 0, 0, last];
             rules
@@ -547,7 +557,7 @@ mod tests {
         };
         let rate = ClientRate::new(&limit, key, "web/0", &limits);
         let counter = rate.counter_of_key(b"a").unwrap();
-        let rules = AccessRules::new(&[], &[], [rate].into_iter()).unwrap();
+        let rules = AccessRules::new([], NetworkSet::default(), [rate].into_iter()).unwrap();
         let request = Sketch {
             client: [10, 0, 0, 1],
             key: b"a",

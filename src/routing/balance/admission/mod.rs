@@ -6,12 +6,14 @@
 pub mod access;
 pub mod authentication;
 pub mod client_limits;
+pub mod countries;
 pub mod holders;
 pub mod identity;
 pub mod memory_reserve;
 pub mod network_set;
 pub mod overload;
 pub mod own_rates;
+pub mod prefix_table;
 pub mod rate_reports;
 mod rate_table;
 pub mod shared_capacity;

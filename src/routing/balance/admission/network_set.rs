@@ -1,74 +1,109 @@
 //! Sets of networks, to find out whether an address is in one of them.
 //!
-//! 0.0.0.0 stands for the clients of unix sockets. A set contains this address only if it is listed
-//! itself: it does not count as part of a larger network.
+//! A set may need a file that this node could not read. A lookup then fails, and each caller takes
+//! the side that admits fewer clients.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
-use weir_config::Network;
+use weir_config::{Country, Network};
 
-/// A set of addresses, made of networks. A lookup takes logarithmic time, because a CDN has
-/// hundreds of networks.
+use super::countries::{CountryDatabase, UnreadFile};
+use super::prefix_table::PrefixTable;
+
+/// A set of addresses. Clones share its parts, and so do all sets that have the same named network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NetworkSet {
-    /// The first and last address of each range of IPv4 addresses, sorted and disjoint.
-    v4: Box<[(u32, u32)]>,
-    v6: Box<[(u128, u128)]>,
+pub struct NetworkSet(Box<[NetworkPart]>);
+
+/// The addresses from one source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NetworkPart {
+    Countries(CountryDatabase, Arc<[Country]>),
+    Listed(Arc<PrefixTable>),
+    /// A file that could not be read.
+    Unread,
+}
+
+/// How closely a set describes an address; the closest is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Specificity {
+    /// A prefix of no bits.
+    Everything,
+    /// The prefixes in a database are accidents of its layout, so they do not count.
+    Country,
+    Prefix(u8),
+}
+
+impl Specificity {
+    #[must_use]
+    pub fn from_bits(bits: u8) -> Specificity {
+        match bits {
+            0 => Specificity::Everything,
+            bits => Specificity::Prefix(bits),
+        }
+    }
 }
 
 impl NetworkSet {
     #[must_use]
     pub fn new(networks: &[Network]) -> NetworkSet {
-        let mut v4 = Vec::new();
-        let mut v6 = Vec::new();
-        for Network { address, bits } in networks {
-            match address {
-                IpAddr::V4(address) => {
-                    let rest = u32::MAX.checked_shr((*bits).into()).unwrap_or(0);
-                    let first = address.to_bits() & !rest;
-                    let is_unix = first == 0 && rest > 0;
-                    v4.push((first + u32::from(is_unix), first | rest));
-                }
-                IpAddr::V6(address) => {
-                    let rest = u128::MAX.checked_shr((*bits).into()).unwrap_or(0);
-                    let first = address.to_bits() & !rest;
-                    v6.push((first, first | rest));
-                }
-            }
+        if networks.is_empty() {
+            return NetworkSet::default();
         }
-        NetworkSet {
-            v4: disjoint(v4),
-            v6: disjoint(v6),
-        }
+        let table = networks.iter().copied().collect();
+        NetworkSet(Box::new([NetworkPart::Listed(Arc::new(table))]))
     }
 
+    /// Reports whether the set was made from nothing. One with an empty part is not empty, so that
+    /// a condition with an empty named network matches no client instead of all.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.v4.is_empty() && self.v6.is_empty()
+        self.0.is_empty()
     }
 
-    /// Reports whether an address is in the set; an IPv4 address that is mapped into IPv6 counts as
-    /// IPv4.
+    #[must_use]
+    pub fn parts(&self) -> &[NetworkPart] {
+        &self.0
+    }
+
+    /// Reports whether an address is known to be in the set.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
-        match address.to_canonical() {
-            IpAddr::V4(address) => is_in(&self.v4, address.to_bits()),
-            IpAddr::V6(address) => is_in(&self.v6, address.to_bits()),
-        }
+        let mut parts = self.0.iter();
+        parts.any(|part| matches!(part.find(address), Ok(Some(_))))
+    }
+
+    /// Returns the closest match of an address; `None` if it is not in the set.
+    ///
+    /// # Errors
+    /// If that depends on a file that could not be read.
+    pub fn find(&self, address: IpAddr) -> Result<Option<Specificity>, UnreadFile> {
+        let mut parts = self.0.iter();
+        parts.try_fold(None, |closest, part| Ok(part.find(address)?.max(closest)))
     }
 }
 
-/// Sorts ranges and removes those inside others. Two networks never overlap only in part.
-fn disjoint<T: Copy + Ord>(mut ranges: Vec<(T, T)>) -> Box<[(T, T)]> {
-    ranges.sort_unstable_by_key(|(first, last)| (*first, std::cmp::Reverse(*last)));
-    ranges.dedup_by(|inner, outer| inner.1 <= outer.1);
-    ranges.into()
+impl FromIterator<NetworkPart> for NetworkSet {
+    fn from_iter<I: IntoIterator<Item = NetworkPart>>(parts: I) -> NetworkSet {
+        NetworkSet(parts.into_iter().collect())
+    }
 }
 
-fn is_in<T: Copy + Ord>(ranges: &[(T, T)], address: T) -> bool {
-    let after = ranges.partition_point(|(first, _)| *first <= address);
-    after > 0 && address <= ranges[after - 1].1
+impl NetworkPart {
+    fn find(&self, address: IpAddr) -> Result<Option<Specificity>, UnreadFile> {
+        match self {
+            NetworkPart::Countries(database, countries) => {
+                let country = database.country(address)?;
+                let is_listed = country.is_some_and(|country| countries.contains(&country));
+                Ok(is_listed.then_some(Specificity::Country))
+            }
+            NetworkPart::Listed(table) => Ok(table
+                .get(address)
+                .map(|(bits, ())| Specificity::from_bits(bits))),
+            NetworkPart::Unread => Err(UnreadFile),
+        }
+    }
 }
 
 #[cfg(test)]

@@ -5,9 +5,10 @@
 //! The matcher tests these conditions after its trees have found the route by host and path.
 //! A condition that the budget of the request cannot pay for does not hold, and the matcher then
 //! gives up. It also gives up if a condition has another result for a backend that reads `delete`
-//! as `DELETE`, or `X_Role` as `X-Role`.
+//! as `DELETE`, or `X_Role` as `X-Role`, and if it needs a file of networks that could not be read.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use weir_config::{CertificateField, HeaderTest, HostPattern, TargetPart};
@@ -103,7 +104,7 @@ impl RouteConditions {
             certificate: certificate.collect(),
             parameters: parameters.collect(),
             target: target.collect(),
-            clients: NetworkSet::new(&rule.clients),
+            clients: rule.clients.clone(),
             server_names: rule.server_names[..].into(),
             paths: paths
                 .map(|path| Test::Regex(Expression::new(path)))
@@ -200,12 +201,20 @@ impl RouteConditions {
         passes
     }
 
+    fn has_client(&self, client: IpAddr, budget: &MatchBudget) -> bool {
+        let found = self.clients.find(client);
+        if found.is_err() {
+            budget.give_up();
+        }
+        matches!(found, Ok(Some(_)))
+    }
+
     /// Returns whether the conditions on the client and its TLS connection hold.
     fn hold_for_client<R: RequestView>(&self, request: &R, budget: &MatchBudget) -> bool {
         (self.clients.is_empty()
             || request
                 .client()
-                .is_some_and(|client| self.clients.contains(client)))
+                .is_some_and(|client| self.has_client(client, budget)))
             && (self.server_names.is_empty()
                 || request
                     .server_name()

@@ -33,13 +33,13 @@ use std::sync::Arc;
 
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_config::{
-    CertificateCondition, HeaderCondition, HostPattern, Network, QueryCondition, Redirect,
-    TargetCondition,
+    CertificateCondition, HeaderCondition, HostPattern, QueryCondition, Redirect, TargetCondition,
 };
 
 use super::conditions::{RouteConditions, TestedHeaders};
 use super::radix::{NONE, Tree};
 use super::shard::key::RequestView;
+use crate::admission::network_set::NetworkSet;
 use crate::expression::MatchBudget;
 
 /// The destination of a route.
@@ -71,7 +71,7 @@ pub struct RouteRule {
     /// Conditions on the target as the client sent it, which must all hold.
     pub target: Vec<TargetCondition>,
     /// Networks, of which one must contain the client's address.
-    pub clients: Vec<Network>,
+    pub clients: NetworkSet,
     /// Names, one of which the client must have asked for in its TLS handshake.
     pub server_names: Vec<HostPattern>,
     /// Rules of which none may match.
@@ -93,7 +93,7 @@ impl RouteRule {
             client_certificate: Vec::new(),
             query: Vec::new(),
             target: Vec::new(),
-            clients: Vec::new(),
+            clients: NetworkSet::default(),
             server_names: Vec::new(),
             excluded: Vec::new(),
             redirect: None,
@@ -102,8 +102,8 @@ impl RouteRule {
     }
 }
 
-/// The conditions of the routes take too much work for a request, or a backend may read its method
-/// or a header differently.
+/// The conditions of the routes take too much work for a request, a backend may read its method or
+/// a header differently, or a file of networks could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Undecidable;
 

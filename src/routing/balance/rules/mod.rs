@@ -21,7 +21,8 @@ use std::sync::Arc;
 
 use weir_base::address::ShownClient;
 use weir_config::{
-    CertificateField, HeaderLine, HeaderReplacement, ResponseCondition, TemplatePart, Variable,
+    CertificateField, Country, HeaderLine, HeaderReplacement, ResponseCondition, TemplatePart,
+    Variable,
 };
 use weir_tls::ClientCertificate;
 
@@ -29,6 +30,7 @@ use self::addresses::AddressRules;
 use self::head::{HeadText, split_field, write_field};
 use self::path::PathChange;
 use self::substitution::Substitution;
+use crate::admission::countries::CountryDatabase;
 use crate::admission::identity::is_credential;
 use crate::expression::MatchBudget;
 
@@ -372,6 +374,7 @@ pub fn is_same(name: &[u8], known: &[u8]) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Variables<'v> {
     pub client: Option<SocketAddr>,
+    pub countries: Option<&'v CountryDatabase>,
     pub certificate: Option<&'v ClientCertificate>,
     pub scheme: &'v str,
     /// The client's Host, without port.
@@ -398,6 +401,10 @@ impl Variables<'_> {
             TemplatePart::Variable(variable) => write_variable(out, *variable, self),
             TemplatePart::Header(name) => write_joined(out, name, self.request.values(name)),
         }
+    }
+
+    fn country(&self) -> Option<Country> {
+        self.countries?.country(self.client?.ip()).ok()?
     }
 
     fn certificate(&self, field: CertificateField) -> &[u8] {
@@ -614,6 +621,9 @@ fn write_variable(out: &mut Vec<u8>, variable: Variable, variables: &Variables<'
             write!(out, "{}", client.port())
         }
         (Variable::ClientAddress | Variable::ClientPort, _) => Ok(()),
+        (Variable::ClientCountry, _) => variables
+            .country()
+            .map_or(Ok(()), |country| out.write_all(country.as_str().as_bytes())),
         (Variable::ClientFingerprint, _) => {
             out.write_all(variables.certificate(CertificateField::Fingerprint))
         }

@@ -16,6 +16,7 @@ use weir_tls::{Challenges, ServerTls};
 
 use super::{Group, Table};
 use crate::admission::access::{AccessRules, ClientConnections, ClientRate, DeniedBy};
+use crate::admission::countries::CountryDatabase;
 use crate::admission::network_set::NetworkSet;
 use crate::backends::limit::{LimitCounter, LimitReached, Limited, Permit};
 use crate::route::handshake::{TlsBySite, WithheldHosts};
@@ -82,6 +83,7 @@ pub struct ListenerClients {
     pub access: Option<AccessRules>,
     /// The limit on the open connections of each client.
     pub connections: Option<ClientConnections>,
+    pub countries: CountryDatabase,
     /// The permits for the connections of all clients.
     pub gate: Arc<LimitCounter>,
     /// The peers whose connections must begin with a PROXY header.

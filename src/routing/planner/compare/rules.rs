@@ -46,7 +46,7 @@ pub enum SamplingMethod {
     Entries,
     /// Every integer in a range counts once.
     Integers,
-    /// Every piece between two bounds of text ranges counts once.
+    /// Every piece between two bounds of text ranges or networks counts once.
     Pieces,
     /// This number of keys was sampled.
     Sampled(u32),
@@ -202,6 +202,9 @@ fn probes(old: &KeyFunction, new: &KeyFunction, keys: u32) -> (SamplingMethod, V
             SamplingMethod::Entries,
             entries(&[old.listed(), new.listed()], "*"),
         ),
+        (KeyFunction::Networks(_), _) | (_, KeyFunction::Networks(_)) => {
+            (SamplingMethod::Pieces, address_pieces(old, new, keys))
+        }
         _ => (SamplingMethod::Sampled(keys), moved_keys(old, new)),
     }
 }
@@ -265,6 +268,30 @@ fn pieces(old: &[TextRange], new: &[TextRange]) -> Vec<SampleKey> {
             keys: Some(format!("{}..{end}", quoted(from))),
         })
         .collect()
+}
+
+/// Returns one address for each interval between two boundaries of networks.
+fn address_pieces(old: &KeyFunction, new: &KeyFunction, keys: u32) -> Vec<SampleKey> {
+    let mut starts = Vec::new();
+    for function in [old, new] {
+        if let KeyFunction::Networks(networks) = function {
+            starts.extend(networks.boundaries(keys as usize));
+        }
+    }
+    starts.sort_unstable();
+    starts.dedup();
+    let pieces = starts.iter().enumerate().map(|(at, start)| {
+        let end = starts
+            .get(at + 1)
+            .filter(|end| end.is_ipv4() == start.is_ipv4());
+        let end = end.map(ToString::to_string).unwrap_or_default();
+        SampleKey {
+            key: start.to_string().into_bytes(),
+            weight: 1,
+            keys: Some(format!("{start}..{end}")),
+        }
+    });
+    pieces.collect()
 }
 
 fn covers_text(ranges: &[TextRange], key: &[u8]) -> bool {

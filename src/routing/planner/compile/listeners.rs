@@ -6,7 +6,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use weir_balance::admission::network_set::NetworkSet;
 use weir_balance::route::handshake::WithheldHosts;
 use weir_balance::rules::redirect::HttpsRedirects;
 use weir_balance::table::{
@@ -173,6 +172,7 @@ impl CompiledListeners {
             || !Arc::ptr_eq(&self.tls.self_signed, &tls.self_signed)
             || self.tls.tickets != tls.tickets
             || self.site_defaults != **site_defaults
+            || context.networks.have_changed
             || self.has_trial
             || has_trial;
         self.tls = tls.clone();
@@ -264,11 +264,12 @@ impl ListenerInputs<'_> {
     ) -> Listener {
         let ListenerInputs { config, served, .. } = *self;
         let shared = &context.resolved.tls;
+        let networks = context.networks;
         let registry = &mut *context.registry;
         let name = RouteName::configured(Arc::clone(&config.name));
         let account = registry.claim_route(&Arc::default(), &name);
         let serial = account.serial;
-        let access = access::for_listener(config, serial, registry);
+        let access = access::for_listener(config, serial, networks, registry);
         let has_access_rules = access.is_some() || served.counts.with_access_rules > 0;
         let redirects_to_https = config.tls.is_none() && served.counts.with_redirect > 0;
         Listener {
@@ -293,10 +294,11 @@ impl ListenerInputs<'_> {
             clients: ListenerClients {
                 access,
                 connections: access::connections(config, serial, &registry.client_limits),
+                countries: networks.countries.clone(),
                 gate: registry.claim_listener_gate(&config.name),
-                proxy_protocol_from: NetworkSet::new(&config.proxy_protocol_from),
+                proxy_protocol_from: networks.set(&config.proxy_protocol_from),
                 sessions: Arc::clone(registry.client_limits.sessions()),
-                trusted_proxies: NetworkSet::new(&config.trusted_proxies),
+                trusted_proxies: networks.set(&config.trusted_proxies),
             },
             features: ListenerFeatures {
                 has_access_rules,

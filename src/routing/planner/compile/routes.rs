@@ -1,29 +1,31 @@
 //! Compiles destinations and shard rules.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::body::{BodyKey, BodyPlace};
 use weir_balance::route::shard::function::{
-    HashException, IntegerRange, KeyFunction, KeyMap, RebalanceMode, TextRange,
+    HashException, IntegerRange, KeyFunction, KeyMap, NetworkMap, RebalanceMode, TextRange,
 };
 use weir_balance::route::shard::handover::Handover;
-use weir_balance::route::shard::key::KeySource;
+use weir_balance::route::shard::key::{CountrySource, KeySource};
 use weir_balance::route::shard::pointer::Pointer;
 use weir_balance::route::shard::stateful::{KeyHold, StatefulRule, WaitingRoom};
 use weir_balance::route::shard::{KeyOutcome, Outcomes, ShardRule, ShardTarget};
 use weir_balance::route::startup::StartupField;
 use weir_base::id::ShardIndex;
 use weir_config::{
-    Bound, Config, DestinationRef, KeyRange, MapEntry, MqttField, ObjectList, OnMove,
-    PostgresqlField, Protocol, ShardConfig, ShardFunction, ShardHash, ShardKey, ShardKeySource,
-    ShardMap, ShardOutcome, ShardRebalance, ShardRef,
+    Bound, Config, DestinationRef, KeyRange, MapEntry, MqttField, NetworkEntry, NetworksEntry,
+    ObjectList, OnMove, PostgresqlField, Protocol, ShardConfig, ShardFunction, ShardHash, ShardKey,
+    ShardKeySource, ShardMap, ShardOutcome, ShardRebalance, ShardRef,
 };
 
+use super::networks::CompiledNetworks;
 use super::reuse::{CompiledList, Outdated};
 use super::subsets::GroupSubsets;
-use super::{MovedGroups, PlanContext};
+use super::{MovedGroups, PlanContext, Referents};
 use crate::registry::Registry;
 
 /// Returns a destination. The table keeps groups and shard rules in the order of the file.
@@ -83,6 +85,11 @@ impl CompiledShards {
                     || has_moved.subsets && !shard.require.is_empty()
             });
         }
+        if context.networks.have_changed {
+            self.list.outdate(&mut outdated, |_, shard, _| {
+                shard.has_country_key() || shard.named_networks().next().is_some()
+            });
+        }
         self.hash_seed = config.hash_seed;
         if outdated.is_empty() {
             return;
@@ -92,6 +99,10 @@ impl CompiledShards {
             .iter()
             .filter_map(|shard| handover_identity(shard));
         context.registry.keep_handovers(&windows.collect());
+        let referents = Referents {
+            subsets,
+            networks: context.networks,
+        };
         for (position, previous) in &outdated.changed {
             let shard = &config.shards[*position];
             let has_same_targets =
@@ -102,7 +113,7 @@ impl CompiledShards {
                 .and_then(|previous| {
                     KnownMap::from_rule(&previous.config, &previous.compiled.rule)
                 });
-            let rule = with_handover(shard, known, config, subsets, context.registry);
+            let rule = with_handover(shard, known, config, referents, context.registry);
             let compiled = CompiledShard {
                 rule: Arc::new(rule),
                 table_bytes: shard.table_bytes(),
@@ -163,10 +174,10 @@ fn with_handover(
     shard: &ShardConfig,
     known: Option<KnownMap<'_>>,
     config: &Config,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
     registry: &mut Registry,
 ) -> ShardRule {
-    let mut rule = compile_shard(shard, known, config, subsets);
+    let mut rule = compile_shard(shard, known, config, referents);
     rule.handover = shard.handover.as_ref().map(|before| {
         let key = if before.key.is_empty() {
             &shard.key
@@ -187,7 +198,7 @@ fn with_handover(
                 &previous,
                 KnownMap::from_rule(shard, &rule),
                 config,
-                subsets,
+                referents,
             )),
             stats: registry.handover(&shard.name, before.since.0),
         }
@@ -205,8 +216,9 @@ fn compile_shard(
     shard: &ShardConfig,
     known: Option<KnownMap<'_>>,
     config: &Config,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
 ) -> ShardRule {
+    let Referents { subsets, networks } = referents;
     let target_of = |destination: DestinationRef| match destination {
         DestinationRef::Group(group) => {
             ShardTarget::Group(subsets.group_index(group, &shard.require))
@@ -221,7 +233,7 @@ fn compile_shard(
         ShardOutcome::Reject => KeyOutcome::Reject,
         ShardOutcome::To(destination) => KeyOutcome::To(target_of(destination)),
     };
-    let mut function = compile_function(&shard.function, known, config, &target_of);
+    let mut function = compile_function(&shard.function, known, config, networks, &target_of);
     if let (KeyFunction::Hash(hashed), ShardFunction::Hash(hash)) = (&mut function, &shard.function)
     {
         hashed.set_moved(hash.moved.iter().map(|entry| HashException {
@@ -238,8 +250,13 @@ fn compile_shard(
     ShardRule {
         name: Arc::clone(&shard.name),
         source: match &shard.key[..] {
-            [only] => compile_key_source(only),
-            several => KeySource::Joined(several.iter().map(compile_key_source).collect()),
+            [only] => compile_rule_key(only, networks),
+            several => KeySource::Joined(
+                several
+                    .iter()
+                    .map(|key| compile_rule_key(key, networks))
+                    .collect(),
+            ),
         },
         key_bytes_max: shard.key_bytes_max,
         function,
@@ -282,6 +299,14 @@ fn compile_stateful(shard: &ShardConfig, subsets: &GroupSubsets) -> StatefulRule
     }
 }
 
+/// Returns the source of a shard rule's key. No other key can be a country.
+fn compile_rule_key(key: &ShardKey, networks: &CompiledNetworks) -> KeySource {
+    match compile_key_source(key) {
+        KeySource::Country(_) => KeySource::Country(CountrySource(networks.countries.clone())),
+        source => source,
+    }
+}
+
 /// Returns the source of a key, for a shard rule or a policy.
 pub(super) fn compile_key_source(key: &ShardKey) -> KeySource {
     let in_body = |place| {
@@ -294,6 +319,7 @@ pub(super) fn compile_key_source(key: &ShardKey) -> KeySource {
         ShardKeySource::ClientAddress(_) => KeySource::ClientAddress,
         ShardKeySource::ClientCertificate(field) => KeySource::ClientCertificate(*field),
         ShardKeySource::Cookie(name) => KeySource::Cookie(Box::from(&**name)),
+        ShardKeySource::Country(_) => KeySource::Country(CountrySource::default()),
         ShardKeySource::Form(name) => in_body(BodyPlace::Form(Arc::clone(name))),
         ShardKeySource::GrpcMetadata(name) => KeySource::GrpcMetadata(Box::from(&**name)),
         ShardKeySource::Header(name) => KeySource::Header(Box::from(&**name)),
@@ -330,6 +356,7 @@ fn compile_function(
     function: &ShardFunction,
     known: Option<KnownMap<'_>>,
     config: &Config,
+    networks: &CompiledNetworks,
     target_of: &TargetOf<'_>,
 ) -> KeyFunction {
     match function {
@@ -339,6 +366,7 @@ fn compile_function(
             let targets = targets.iter().map(|target| target_of(target.0));
             KeyFunction::modulo(targets.collect(), config.hash_seed)
         }
+        ShardFunction::Networks(entries) => compile_networks(entries, networks, target_of),
         ShardFunction::Prefix(entries) => KeyFunction::prefix(entries.iter().flat_map(|entry| {
             let target = target_of(entry.destination);
             entry.keys.iter().map(move |key| (&**key, target))
@@ -366,6 +394,30 @@ fn compile_map(map: &ShardMap, known: Option<KnownMap<'_>>, target_of: &TargetOf
         }
     }
     keys
+}
+
+fn compile_networks(
+    entries: &[NetworksEntry],
+    networks: &CompiledNetworks,
+    target_of: &TargetOf<'_>,
+) -> KeyFunction {
+    let mut listed = Vec::new();
+    let mut named = Vec::new();
+    for entry in entries {
+        let target = target_of(entry.destination);
+        for network in &entry.networks {
+            match network {
+                NetworkEntry::Named(_) => {
+                    named.push((networks.set(slice::from_ref(network)), target))
+                }
+                NetworkEntry::Plain(network) => listed.push((*network, target)),
+            }
+        }
+    }
+    KeyFunction::Networks(NetworkMap {
+        listed: listed.into_iter().collect(),
+        named: named.into(),
+    })
 }
 
 fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction {
@@ -404,10 +456,7 @@ fn compile_ranges(ranges: &[KeyRange], target_of: &TargetOf<'_>) -> KeyFunction 
 }
 
 fn text_bound(bound: &Bound) -> Option<Box<[u8]>> {
-    match bound {
-        Bound::String(text) => Some(text.as_bytes().into()),
-        Bound::Integer(_) => None,
-    }
+    bound.as_str().map(|text| text.as_bytes().into())
 }
 
 fn integer_bound(bound: &Bound) -> Option<i64> {

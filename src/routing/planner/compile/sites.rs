@@ -20,7 +20,7 @@ use super::groups::CompiledGroups;
 use super::reuse::{CompiledList, Outdated};
 use super::routes::{CompiledShards, compile_destination};
 use super::subsets::GroupSubsets;
-use super::{PlanContext, access, identities, path_guard};
+use super::{PlanContext, Referents, access, identities, path_guard};
 use crate::registry::{Registry, RouteName};
 use crate::renames;
 
@@ -117,6 +117,10 @@ impl CompiledSites {
             self.list
                 .outdate(&mut outdated, |_, _, site| site.requires_labels);
         }
+        if context.networks.have_changed {
+            self.list
+                .outdate(&mut outdated, |_, site, _| site.uses_named_networks());
+        }
         if !Arc::ptr_eq(files, &self.files) {
             self.list.outdate(&mut outdated, |_, config, site| {
                 !site.orders_certificate
@@ -143,7 +147,10 @@ impl CompiledSites {
                 https_port,
                 &self.inputs,
                 config,
-                subsets,
+                Referents {
+                    subsets,
+                    networks: context.networks,
+                },
                 context.registry,
             );
             let compiled = CompiledSite {
@@ -278,46 +285,51 @@ fn compile_site(
     https_port: Option<u16>,
     inputs: &SiteInputs,
     config: &Config,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
     registry: &mut Registry,
 ) -> Site {
     let rest = RouteConfig::default();
     let identity_headers = IdentityHeaders::new(site, &inputs.identity_headers);
-    let (mut rules, mut routes) = configured_routes(site, &identity_headers, subsets, registry);
+    let (mut rules, mut routes) = configured_routes(site, &identity_headers, referents, registry);
     let action = site.action.as_ref();
     routes.push(compile_route(
         site,
         &rest,
         RouteName::default(),
         action,
-        subsets,
+        referents,
         registry,
     ));
     if let Some(RouteAction::Redirect(_)) = action {
         // A request that is already at the target matches nothing.
-        rules.push(compile_rule(&rest, action, subsets));
+        rules.push(compile_rule(&rest, action, referents));
         routes.push(compile_route(
             site,
             &rest,
             RouteName::default(),
             None,
-            subsets,
+            referents,
             registry,
         ));
     }
     let rest = routes.len() as u32 - 1;
     let to_https = https_port.map(|port| {
-        routes.push(https_redirect(site, port, subsets, registry));
+        routes.push(https_redirect(site, port, referents, registry));
         rest + 1
     });
     let matcher = RouteSet::new(None, &rules);
     if matcher.has_conditions() {
-        routes.push(undecidable(site, subsets, registry));
+        routes.push(undecidable(site, referents, registry));
     }
     let for_site = MessageRules::new(&site.request, &site.response);
     let authenticates = routes.iter().any(|route| route.authentication.is_some());
-    let access =
-        access::for_site(site, routes[rest as usize].account.serial, registry).map(Box::new);
+    let access = access::for_site(
+        site,
+        routes[rest as usize].account.serial,
+        referents.networks,
+        registry,
+    )
+    .map(Box::new);
     let restricts = access.is_some() || routes.iter().any(|route| route.access.is_some());
     let has_cors = routes.iter().any(|route| route.responses.cors.is_some());
     let compresses = routes
@@ -363,7 +375,7 @@ fn compile_site(
 fn configured_routes(
     site: &SiteConfig,
     identity_headers: &IdentityHeaders,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
     registry: &mut Registry,
 ) -> (Vec<RouteRule>, Vec<Route>) {
     let mut rules = Vec::new();
@@ -377,19 +389,25 @@ fn configured_routes(
                 ),
                 ..FixedResponse::default()
             });
-            rules.push(compile_rule(&identity_headers.widen(route), None, subsets));
+            rules.push(compile_rule(
+                &identity_headers.widen(route),
+                None,
+                referents,
+            ));
             routes.push(compile_route(
                 site,
                 route,
                 name,
                 Some(&action),
-                subsets,
+                referents,
                 registry,
             ));
         } else {
             let action = site.route_action(route);
-            rules.push(compile_rule(route, action, subsets));
-            routes.push(compile_route(site, route, name, action, subsets, registry));
+            rules.push(compile_rule(route, action, referents));
+            routes.push(compile_route(
+                site, route, name, action, referents, registry,
+            ));
         }
     }
     (rules, routes)
@@ -399,7 +417,7 @@ fn configured_routes(
 fn https_redirect(
     site: &SiteConfig,
     port: u16,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
     registry: &mut Registry,
 ) -> Route {
     let action = RouteAction::Redirect(Redirect {
@@ -414,17 +432,17 @@ fn https_redirect(
         // Passwords must not be asked for without TLS.
         authentication: None,
         responses: RouteResponses::default(),
-        ..compile_route(site, &route, name, Some(&action), subsets, registry)
+        ..compile_route(site, &route, name, Some(&action), referents, registry)
     }
 }
 
 /// Returns the route for requests for which the conditions of the routes have no safe result.
-fn undecidable(site: &SiteConfig, subsets: &GroupSubsets, registry: &mut Registry) -> Route {
+fn undecidable(site: &SiteConfig, referents: Referents<'_>, registry: &mut Registry) -> Route {
     let action = RouteAction::Return(FixedResponse {
         status: 400,
         body: Sensitive::from(
             "the request is too long for the conditions of this site's routes, or has another \
-             spelling of a method or header that they test\n",
+             spelling of a method or header that they test, or their networks are not loaded\n",
         ),
         ..FixedResponse::default()
     });
@@ -433,7 +451,7 @@ fn undecidable(site: &SiteConfig, subsets: &GroupSubsets, registry: &mut Registr
     Route {
         authentication: None,
         responses: RouteResponses::default(),
-        ..compile_route(site, &route, name, Some(&action), subsets, registry)
+        ..compile_route(site, &route, name, Some(&action), referents, registry)
     }
 }
 
@@ -442,7 +460,7 @@ fn compile_route(
     route: &RouteConfig,
     name: RouteName,
     action: Option<&RouteAction>,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
     registry: &mut Registry,
 ) -> Route {
     let limits = RouteLimits {
@@ -464,7 +482,7 @@ fn compile_route(
     let shared = &registry.client_limits;
     Route {
         action: action.cloned(),
-        destination: action.map(|action| destination(action, route, subsets)),
+        destination: action.map(|action| destination(action, route, referents)),
         redirect: match action {
             Some(RouteAction::Redirect(redirect)) => Some(Box::new(RedirectTarget::new(redirect))),
             _ => None,
@@ -475,7 +493,7 @@ fn compile_route(
         mirrors: site
             .route_mirrors(route)
             .filter_map(|config| {
-                let group = subsets.group_index(config.group?, &[]);
+                let group = referents.subsets.group_index(config.group?, &[]);
                 Some(Mirror { group, config })
             })
             .collect(),
@@ -489,7 +507,15 @@ fn compile_route(
             request_buffering: route.request_buffering.or(site.request_buffering),
             response_buffering: route.response_buffering.or(site.response_buffering),
         },
-        access: access::for_route(site, route, &name, account.serial, registry).map(Box::new),
+        access: access::for_route(
+            site,
+            route,
+            &name,
+            account.serial,
+            referents.networks,
+            registry,
+        )
+        .map(Box::new),
         authentication: authentication
             .map(|method| Arc::new(AuthRules::new(method, shared, &registry.issuers))),
         account,
@@ -516,20 +542,20 @@ fn compile_responses(
     }
 }
 
-fn destination(action: &RouteAction, route: &RouteConfig, subsets: &GroupSubsets) -> Destination {
+fn destination(action: &RouteAction, route: &RouteConfig, referents: Referents<'_>) -> Destination {
     action.destination().map_or(Destination::Local, |to| {
-        compile_destination(to, &route.require, subsets)
+        compile_destination(to, &route.require, referents.subsets)
     })
 }
 
 fn compile_rule(
     route: &RouteConfig,
     action: Option<&RouteAction>,
-    subsets: &GroupSubsets,
+    referents: Referents<'_>,
 ) -> RouteRule {
     let excluded = route.not.iter().map(|excluded| {
         let excluded = excluded.as_route();
-        compile_rule(&excluded, None, subsets)
+        compile_rule(&excluded, None, referents)
     });
     let exact = route.path.iter().cloned().map(PathRule::Exact);
     let prefixes = route.path_prefix.iter().cloned().map(PathRule::Prefix);
@@ -545,7 +571,7 @@ fn compile_rule(
         client_certificate: route.client_certificate.clone(),
         query: route.query.clone(),
         target: route.target.clone(),
-        clients: route.client_address.clone(),
+        clients: referents.networks.set(&route.client_address),
         server_names: route.sni.clone(),
         excluded: excluded.collect(),
         redirect: match action {
@@ -553,7 +579,7 @@ fn compile_rule(
             _ => None,
         },
         destination: action.map_or(Destination::Local, |action| {
-            destination(action, route, subsets)
+            destination(action, route, referents)
         }),
     }
 }

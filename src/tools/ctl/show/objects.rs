@@ -2,8 +2,8 @@
 
 use serde_json::Map;
 use weir_state::{
-    ActionSummary, GroupSummary, ListedObjects, ListenerSummary, ObjectResponse, RouteSummary,
-    ShardSummary, SiteSummary,
+    ActionSummary, GroupSummary, ListedObjects, ListenerSummary, NetworkSummary, ObjectResponse,
+    RouteSummary, ShardSummary, SiteSummary,
 };
 
 use super::table::{Table, in_one_line, text};
@@ -30,6 +30,20 @@ pub(super) fn listeners(listeners: &ListedObjects<ListenerSummary>) -> String {
             or_dash(listener.name.as_deref()),
             text(item.node_address.as_ref().unwrap_or(&listener.address)),
             in_one_line(listener.protocol.as_deref().unwrap_or("http")),
+        ]);
+    }
+    table.render()
+}
+
+pub(super) fn networks(networks: &ListedObjects<NetworkSummary>) -> String {
+    let mut table = Table::new(&["NETWORK", "ADDRESSES", "FILE", "COUNTRIES"]);
+    for item in &networks.items {
+        let network = &item.value;
+        table.row([
+            or_dash(network.name.as_deref()),
+            network.addresses.len().to_string(),
+            or_dash(network.file.as_deref()),
+            joined(&network.countries),
         ]);
     }
     table.render()

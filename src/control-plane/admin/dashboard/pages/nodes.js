@@ -35,7 +35,7 @@ function standingOf({ standing, reported, differs, certificates_differ: hasOther
           : "paused";
   return marked(
     health,
-    [standing, phase, differs && "config mismatch", hasOthers && "other certificates"]
+    [standing, phase, differs && "config mismatch", hasOthers && "other files"]
       .filter(Boolean)
       .join(", "),
   );

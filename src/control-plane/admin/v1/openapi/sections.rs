@@ -17,7 +17,7 @@ use super::reference;
 
 /// The sections that are objects of the API: the name of the type, that of the schema, and an
 /// example.
-const OBJECTS: [(&str, &str, &str); 7] = [
+const OBJECTS: [(&str, &str, &str); 8] = [
     (
         "BackendConfig",
         "Backend",
@@ -37,6 +37,11 @@ const OBJECTS: [(&str, &str, &str); 7] = [
         "ListenerConfig",
         "Listener",
         r#"{"address": "127.0.0.1:38080"}"#,
+    ),
+    (
+        "NetworkConfig",
+        "Network",
+        r#"{"addresses": ["192.0.2.0/24"]}"#,
     ),
     (
         "RouteConfig",

@@ -27,7 +27,15 @@ fn settings_have_the_keys_that_belong_to_no_object() {
     let sections: Vec<&String> = settings.iter().filter(|key| !key.contains('.')).collect();
     assert_eq!(
         sections,
-        ["acme", "dns", "hash_seed", "overload", "shutdown", "tls"]
+        [
+            "acme",
+            "dns",
+            "geoip",
+            "hash_seed",
+            "overload",
+            "shutdown",
+            "tls"
+        ]
     );
 }
 

@@ -73,9 +73,16 @@ pub(crate) async fn convert(
     }
     let rule = Arc::clone(rule);
     params.budget.reserve(KEY_BYTES * keys.len() as u64).await?;
+    let config = snapshot.config.clone();
+    let rule_path = path.clone();
     let map = params
         .budget
-        .run(move |_| map_entries(&table, &rule, keys))
+        .run(
+            move |_| match config.and_then(|config| impossible_key(&config, &rule_path, &keys)) {
+                Some(why) => Err(why),
+                None => map_entries(&table, &rule, keys),
+            },
+        )
         .await?
         .map_err(|why| problem(StatusCode::UNPROCESSABLE_ENTITY, &format!("{path}: {why}")))?;
     // No listed key moves, unless another change comes in between. A hold still rejects this one.
@@ -104,9 +111,6 @@ fn map_entries(table: &Table, rule: &ShardRule, keys: Vec<String>) -> Result<Vec
     };
     if keys.is_empty() {
         return Err("the list of keys is empty".to_owned());
-    }
-    if let Some(why) = keys.iter().find_map(|key| impossible_key(rule, key)) {
-        return Err(why);
     }
     let mut keys = BTreeSet::from_iter(keys);
     for pinned in hash.moved() {

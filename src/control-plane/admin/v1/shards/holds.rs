@@ -153,8 +153,8 @@ pub(in crate::v1) async fn change(
         return Err(rejection);
     }
     for hold in &holds {
-        if let Some(rule) = find_rule(&sources.table(), &hold.path)
-            && let Some(why) = impossible_key(rule, &hold.key)
+        if let Some(config) = &sources.node.handle.snapshot().config
+            && let Some(why) = impossible_key(config, &hold.path, [&hold.key])
         {
             let detail = format!("{}: {why}", hold.path);
             return Err(problem(StatusCode::UNPROCESSABLE_ENTITY, &detail));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use weir_balance::route::shard::ShardRule;
 use weir_balance::table::Table;
+use weir_config::Config;
 use weir_document::ObjectPath;
 
 fn find_rule<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRule>> {
@@ -19,9 +20,16 @@ fn find_rule<'t>(table: &'t Table, path: &ObjectPath) -> Option<&'t Arc<ShardRul
         .find(|rule| Some(&rule.name) == path.name())
 }
 
-/// Returns an error message if no request can have this key.
-fn impossible_key(rule: &ShardRule, key: &str) -> Option<String> {
-    (key.len() > rule.key_bytes_max || !rule.source.can_yield(key)).then(|| {
-        format!("no request can have the key {key:?}; `weir explain` shows the key of a request")
-    })
+/// Returns an error message if no request can have one of these keys in the rule at `path`.
+fn impossible_key<'k>(
+    config: &Config,
+    path: &ObjectPath,
+    keys: impl IntoIterator<Item = &'k String>,
+) -> Option<String> {
+    let mut rules = config.shards.iter();
+    let rule = rules.find(|rule| Some(&rule.name) == path.name())?;
+    let key = keys.into_iter().find(|key| !rule.can_have_key(key))?;
+    Some(format!(
+        "no request can have the key {key:?}; `weir explain` shows the key of a request"
+    ))
 }

@@ -1,4 +1,4 @@
-//! Files of backends: read when they are first needed, and again whenever they change.
+//! Files of backends and networks: read when they are first needed, and again whenever they change.
 //!
 //! A task watches every directory on the path to a file, symlinks included. So it notices a file
 //! that is written in place or replaced by a rename, and a changed symlink on the path (which is
@@ -27,18 +27,22 @@ const BYTES_MAX: usize = ADMIN_BODY_BYTES_MAX;
 
 /// The result of reading one file.
 #[derive(Debug)]
-pub struct BackendsFile {
-    pub path: PathBuf,
+pub struct FileReading<P, T> {
+    pub path: P,
     /// Version of the file when reading began.
     pub stamp: FileVersion,
-    /// Its backends, or the first errors in it.
-    pub result: Result<Vec<BackendConfig>, Vec<String>>,
+    pub result: T,
 }
 
-/// The control loop's handle to the watched files.
-pub struct WatchedFiles {
-    wanted: watch::Sender<BTreeMap<PathBuf, FileVersion>>,
-    readings: mpsc::Receiver<BackendsFile>,
+/// The backends of a file, or the first errors in it.
+pub type BackendsFile = FileReading<PathBuf, BackendsResult>;
+
+pub type BackendsResult = Result<Vec<BackendConfig>, Vec<String>>;
+
+/// The control loop's handle to the watched files of one kind.
+pub struct WatchedFiles<P, T> {
+    wanted: watch::Sender<BTreeMap<P, FileVersion>>,
+    readings: mpsc::Receiver<FileReading<P, T>>,
 }
 
 /// Reads a file now. Blocks for a bounded time.
@@ -87,14 +91,19 @@ pub(crate) async fn read_all(paths: Vec<PathBuf>) -> Vec<BackendsFile> {
     })
 }
 
-impl WatchedFiles {
+impl<P, T> WatchedFiles<P, T>
+where
+    P: AsRef<Path> + Clone + Ord + Send + Sync + 'static,
+    T: Send + 'static,
+{
     /// Creates a handle that watches no files yet. Panics outside a tokio runtime.
     #[must_use]
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(read: fn(&P) -> FileReading<P, T>) -> Self {
         let (wanted, changes) = watch::channel(BTreeMap::new());
         let (sender, readings) = mpsc::channel(1);
         spawn(async move {
             let mut watcher = Watcher {
+                read,
                 wanted: changes,
                 sender,
                 watch: PathWatch::new(WRITING),
@@ -106,7 +115,7 @@ impl WatchedFiles {
     }
 
     /// Watches exactly these files, each last read at the given version.
-    pub(crate) fn follow(&self, wanted: BTreeMap<PathBuf, FileVersion>) {
+    pub(crate) fn follow(&self, wanted: BTreeMap<P, FileVersion>) {
         self.wanted.send_if_modified(|current| {
             let differs = !current.keys().eq(wanted.keys());
             *current = wanted;
@@ -115,7 +124,7 @@ impl WatchedFiles {
     }
 
     /// Returns the next file that has changed. Cancel safe.
-    pub async fn next(&mut self) -> BackendsFile {
+    pub async fn next(&mut self) -> FileReading<P, T> {
         match self.readings.recv().await {
             Some(reading) => reading,
             None => pending().await,
@@ -123,15 +132,20 @@ impl WatchedFiles {
     }
 }
 
-struct Watcher {
-    wanted: watch::Receiver<BTreeMap<PathBuf, FileVersion>>,
-    sender: mpsc::Sender<BackendsFile>,
+struct Watcher<P, T> {
+    read: fn(&P) -> FileReading<P, T>,
+    wanted: watch::Receiver<BTreeMap<P, FileVersion>>,
+    sender: mpsc::Sender<FileReading<P, T>>,
     watch: PathWatch,
     /// Every file, and the version that was last read.
-    seen: BTreeMap<PathBuf, FileVersion>,
+    seen: BTreeMap<P, FileVersion>,
 }
 
-impl Watcher {
+impl<P, T> Watcher<P, T>
+where
+    P: AsRef<Path> + Clone + Ord + Send + Sync + 'static,
+    T: Send + 'static,
+{
     /// Runs until the handle is dropped.
     async fn run(&mut self) {
         loop {
@@ -142,9 +156,11 @@ impl Watcher {
                 },
                 _ = self.watch.changed() => {}
             }
-            self.watch.follow(self.seen.keys().cloned().collect()).await;
+            let paths = self.seen.keys().map(|path| path.as_ref().to_owned());
+            self.watch.follow(paths.collect()).await;
             let seen = self.seen.clone();
-            for reading in blocking(move || changed(seen)).await {
+            let read = self.read;
+            for reading in blocking(move || changed(&seen).map(read).collect::<Vec<_>>()).await {
                 self.seen.insert(reading.path.clone(), reading.stamp);
                 if self.sender.send(reading).await.is_err() {
                     return;
@@ -163,12 +179,11 @@ impl Watcher {
     }
 }
 
-/// Reads every file whose version differs from the last one read.
-fn changed(seen: BTreeMap<PathBuf, FileVersion>) -> Vec<BackendsFile> {
-    let changed = seen
-        .iter()
-        .filter(|(path, stamp)| file_version(path) != **stamp);
-    changed.map(|(path, _)| read(path)).collect()
+/// Returns every file whose version differs from the last one read.
+fn changed<P: AsRef<Path>>(seen: &BTreeMap<P, FileVersion>) -> impl Iterator<Item = &P> {
+    seen.iter()
+        .filter(|(path, stamp)| file_version(path.as_ref()) != **stamp)
+        .map(|(path, _)| path)
 }
 
 /// Runs work on a blocking thread, because it may wait for a disk.
@@ -200,8 +215,8 @@ mod tests {
         members.map(|member| member.id.to_string()).collect()
     }
 
-    async fn watched(path: &Path) -> WatchedFiles {
-        let files = WatchedFiles::new();
+    async fn watched(path: &Path) -> WatchedFiles<PathBuf, BackendsResult> {
+        let files = WatchedFiles::new(|path: &PathBuf| read(path));
         let stamp = file_version(path);
         files.follow(BTreeMap::from([(path.to_owned(), stamp)]));
         // Wait until the task has begun to watch.
@@ -209,7 +224,7 @@ mod tests {
         files
     }
 
-    async fn next(files: &mut WatchedFiles) -> BackendsFile {
+    async fn next(files: &mut WatchedFiles<PathBuf, BackendsResult>) -> BackendsFile {
         timeout(PATIENCE, files.next()).await.expect("a reading")
     }
 

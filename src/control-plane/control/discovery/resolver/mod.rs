@@ -237,6 +237,7 @@ impl Resolutions {
 pub(crate) fn retained(config: &Config, known: &Resolved) -> Resolved {
     let mut retained = Resolved::default();
     retained.tls = known.tls.clone();
+    retained.networks = known.networks.clone();
     for question in questions(config) {
         if question.is_known(known) {
             question.note((None, 0), known, &mut retained);

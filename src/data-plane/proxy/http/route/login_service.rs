@@ -355,6 +355,7 @@ fn apply_rules<D: Driver>(
     let unmarked = without_marks(request.table, route, copy);
     let variables = Variables {
         client,
+        countries: Some(&listener.clients.countries),
         certificate: view.client_certificate(),
         scheme: source.scheme(head),
         host: head.host(),

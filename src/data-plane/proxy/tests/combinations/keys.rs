@@ -40,7 +40,7 @@ const OUTSIDE: [(&str, &str); 8] = [
         "they only choose a route, a group or a key, by pure functions; the table has examples",
         "site.route.header site.route.query site.route.client_certificate site.route.not \
          site.route.target shard.key shard.map shard.prefix shard.ranges shard.modulo shard.hash \
-         shard.handover shard.on_move group.queue.fair_by",
+         shard.networks network geoip shard.handover shard.on_move group.queue.fair_by",
     ),
     (
         "they tune a policy",

@@ -11,11 +11,13 @@
 
 mod contents;
 mod moved;
+mod networks;
 
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_hashing::{HashAlgorithm, Member, MemberPlacement, bounded, hash_key};
 
 pub use self::moved::{HashException, RebalanceMode};
+pub use self::networks::NetworkMap;
 use super::ShardTarget;
 use crate::route::hosts::NameNode;
 use crate::route::radix::{NONE, Tree};
@@ -31,6 +33,8 @@ pub enum KeyFunction {
     Map(KeyMap),
     /// The remainder of an integer; of the hash for any other key.
     Modulo(Modulo),
+    /// Networks of addresses; the longest prefix counts.
+    Networks(NetworkMap),
     /// Prefixes of keys; the longest match counts.
     Prefix(PrefixMap),
     /// Ranges of strings.
@@ -214,6 +218,7 @@ impl KeyFunction {
             },
             KeyFunction::Map(keys) => keys.place(key),
             KeyFunction::Modulo(modulo) => modulo.place(key),
+            KeyFunction::Networks(networks) => networks.place(key),
             KeyFunction::Prefix(prefixes) => prefixes.place(key),
             KeyFunction::Strings(ranges) => place_text(ranges, key),
         }

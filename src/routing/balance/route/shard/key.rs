@@ -39,6 +39,7 @@ use weir_hashing::hash_key;
 use weir_tls::ClientCertificate;
 
 use super::body::BodyKey;
+use crate::admission::countries::CountryDatabase;
 use crate::route::matcher::{Host, Prepared, VIEW_BYTES_MAX, bare_host, normalise, prepare};
 use crate::route::startup::StartupField;
 
@@ -204,6 +205,8 @@ pub enum KeySource {
     ClientCertificate(CertificateField),
     /// The value of this cookie.
     Cookie(Box<str>),
+    /// The code of the client's country.
+    Country(CountrySource),
     /// The value of this gRPC metadata key, decoded if it is binary.
     GrpcMetadata(Box<str>),
     /// The value of this header.
@@ -229,6 +232,18 @@ pub enum KeySource {
     /// The path and the query, as sent.
     Url,
 }
+
+/// The database for a key. A new version of it yields keys of the same kind, so all are equal.
+#[derive(Clone, Debug, Default)]
+pub struct CountrySource(pub CountryDatabase);
+
+impl PartialEq for CountrySource {
+    fn eq(&self, _: &CountrySource) -> bool {
+        true
+    }
+}
+
+impl Eq for CountrySource {}
 
 impl KeySource {
     /// Reports whether its keys may be credentials, as far as its kind and its name tell.
@@ -367,6 +382,7 @@ impl KeySource {
                 None => Extracted::Missing,
             },
             KeySource::Cookie(name) => cookie(request, name),
+            KeySource::Country(source) => country(&source.0, request.client(), room),
             KeySource::GrpcMetadata(name) => metadata(request, name, room),
             KeySource::Header(name) => only(request.fields_named(name)),
             KeySource::Host => host(request.host(), room),
@@ -449,6 +465,19 @@ fn address(client: Option<IpAddr>, room: &mut KeyRoom) -> Extracted<'_> {
     match client {
         Some(client) => text(ShownClient(client), room),
         None => Extracted::Missing,
+    }
+}
+
+#[inline(never)]
+fn country<'k>(
+    database: &CountryDatabase,
+    client: Option<IpAddr>,
+    room: &'k mut KeyRoom,
+) -> Extracted<'k> {
+    match client.map(|client| database.country(client)) {
+        Some(Ok(Some(country))) => text(country.as_str(), room),
+        Some(Ok(None)) | None => Extracted::Missing,
+        Some(Err(_)) => Extracted::Malformed,
     }
 }
 

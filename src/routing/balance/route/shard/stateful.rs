@@ -4,16 +4,12 @@
 //! gets a backend. So plans and explanations go on showing where the data is.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use weir_base::id::{GroupIndex, GroupSlot};
 use weir_base::limits::BUFFER_BYTES;
-use weir_config::{CertificateField, KEY_SEPARATOR};
-
-use super::key::KeySource;
 
 /// Maximum number of requests that wait for one key on a node.
 pub const HELD_REQUESTS_MAX: usize = 1024;
@@ -107,50 +103,6 @@ impl KnownOwners {
     }
 }
 
-impl KeySource {
-    /// Reports whether a key is in the form that this source gives its keys.
-    #[must_use]
-    pub fn can_yield(&self, key: &str) -> bool {
-        let is_address = key
-            .parse::<IpAddr>()
-            .is_ok_and(|address| address.to_canonical().to_string() == key);
-        let has_upper_case = key.bytes().any(|byte| byte.is_ascii_uppercase());
-        let is_dots = |segment| matches!(segment, "." | "..");
-        match self {
-            KeySource::ClientAddress => is_address,
-            KeySource::ClientCertificate(CertificateField::Fingerprint) => {
-                key.len() == 64 && !has_upper_case
-            }
-            KeySource::Cookie(_) => !key.contains(';') && key == key.trim_ascii_end(),
-            KeySource::GrpcMetadata(name) if name.ends_with("-bin") => true,
-            KeySource::GrpcMetadata(_) | KeySource::Header(_) => key == key.trim_ascii(),
-            KeySource::Host | KeySource::Sni => {
-                is_address
-                    || !(has_upper_case || key.contains([':', '/', ' ']) || key.ends_with('.'))
-            }
-            KeySource::Joined(sources) => {
-                let values: Vec<&str> = key.split(char::from(KEY_SEPARATOR)).collect();
-                values.len() == sources.len()
-                    && sources
-                        .iter()
-                        .zip(values)
-                        .all(|(source, value)| !value.is_empty() && source.can_yield(value))
-            }
-            KeySource::Method => key == key.to_ascii_uppercase(),
-            KeySource::Path => {
-                key.starts_with('/') && !key.contains("//") && !key.split('/').any(is_dots)
-            }
-            KeySource::PathSegment(_) => !key.contains('/') && !is_dots(key),
-            KeySource::Url => key.starts_with('/'),
-            KeySource::Body(_)
-            | KeySource::ClientCertificate(_)
-            | KeySource::Query(_)
-            | KeySource::Random
-            | KeySource::Startup(..) => true,
-        }
-    }
-}
-
 /// Reads the value of `Weir-Group`: the name of a group, and the time for which to remember it.
 #[must_use]
 pub fn parse_redirect(value: &[u8]) -> Option<(&str, Duration)> {
@@ -163,23 +115,6 @@ pub fn parse_redirect(value: &[u8]) -> Option<(&str, Duration)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn source_yields_only_keys_in_its_normal_form() {
-        let joined = KeySource::Joined([KeySource::Host, KeySource::Method].into());
-        for (source, possible, impossible) in [
-            (KeySource::Host, "localhost", "LocalHost"),
-            (KeySource::Host, "::1", "a.test:80"),
-            (KeySource::ClientAddress, "10.0.0.1", "::ffff:10.0.0.1"),
-            (KeySource::Header("a".into()), "Acme", "Acme "),
-            (KeySource::Path, "/a/", "/a/../b"),
-            (joined.clone(), "a|GET", "a|get"),
-            (joined, "a|GET", "a"),
-        ] {
-            assert!(source.can_yield(possible), "{possible}");
-            assert!(!source.can_yield(impossible), "{impossible}");
-        }
-    }
 
     #[test]
     fn known_owners_are_bounded_and_keep_a_key_in_use() {

@@ -156,7 +156,7 @@ impl RequestView for Known {
 
 #[test]
 fn query_client_and_tls_choose_the_route() {
-    let network = Network {
+    let network = weir_config::Network {
         address: [10, 0, 0, 0].into(),
         bits: 8,
     };
@@ -172,7 +172,7 @@ fn query_client_and_tls_choose_the_route() {
                 ..rule(&[], &[], 0)
             },
             RouteRule {
-                clients: vec![network],
+                clients: NetworkSet::new(&[network]),
                 ..rule(&[], &[], 1)
             },
             RouteRule {

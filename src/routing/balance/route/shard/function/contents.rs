@@ -23,6 +23,7 @@ impl KeyFunction {
             KeyFunction::Map(keys) => listed_targets(keys.0.names()),
             KeyFunction::Prefix(prefixes) => listed_targets(prefixes.0.strings()),
             KeyFunction::Modulo(modulo) => modulo.targets.iter().copied().collect(),
+            KeyFunction::Networks(networks) => networks.targets().collect(),
             KeyFunction::Strings(ranges) => ranges.iter().map(|range| range.target).collect(),
         }
     }
@@ -35,6 +36,7 @@ impl KeyFunction {
             KeyFunction::Integers(_) | KeyFunction::Strings(_) => "ranges",
             KeyFunction::Map(_) => "map",
             KeyFunction::Modulo(_) => "modulo",
+            KeyFunction::Networks(_) => "networks",
             KeyFunction::Prefix(_) => "prefix",
         }
     }
