@@ -3,8 +3,8 @@
 //! `whole`: matching among 10,000 routes, extracting a key from a header, and looking it up among
 //! 10,000 keys or ranges. `place`: only the lookup functions. `json`: a key behind 4 KB of a body,
 //! in one piece and in pieces of a TCP segment. `text`: the marks of a conversation of 100 KB, for
-//! the policy `prefix`. `hello`: the server name in a TLS ClientHello. Keys vary. Run with
-//! `cargo bench -p weir-benches --bench shard`.
+//! the policy `prefix`. `hello`: the server name in a TLS ClientHello. `networks`: an address among
+//! 500,000 networks. Keys vary. Run with `cargo bench -p weir-benches --bench shard`.
 
 use std::hint::black_box;
 use std::net::IpAddr;
@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use criterion::{Criterion, criterion_group, criterion_main};
+use weir_balance::admission::network_set::NetworkSet;
 use weir_balance::backends::prefix::text::{TextScanner, TextSource};
 use weir_balance::route::matcher::{Destination, RouteRule, RouteSet};
 use weir_balance::route::shard::function::{IntegerRange, KeyFunction};
@@ -21,7 +22,7 @@ use weir_balance::route::shard::pointer::Pointer;
 use weir_balance::route::shard::{KeyOutcome, Outcomes, ShardDecision, ShardRule, ShardTarget};
 use weir_balance::route::sni::read_client_hello;
 use weir_base::id::{GroupIndex, ShardIndex};
-use weir_config::{HostPattern, PrefixConfig};
+use weir_config::{HostPattern, Network, PrefixConfig};
 use weir_hashing::HashAlgorithm;
 
 const ENTRIES: u32 = 10_000;
@@ -192,6 +193,24 @@ fn place(c: &mut Criterion) {
     bench.finish();
 }
 
+fn networks(c: &mut Criterion) {
+    let address = |number: u32| IpAddr::from(number.wrapping_mul(2_654_435_761).to_be_bytes());
+    let listed: Vec<Network> = (0..500_000)
+        .map(|number| Network {
+            address: address(number),
+            bits: 28,
+        })
+        .collect();
+    let set = NetworkSet::new(&listed);
+    let mut number = 0;
+    c.bench_function("networks", |b| {
+        b.iter(|| {
+            number = (number + 1) % 1_000_000;
+            set.contains(black_box(address(number)))
+        });
+    });
+}
+
 /// 4 KB of typical API JSON, with the key at its end.
 fn document() -> Vec<u8> {
     let mut text = "{\"items\":[".to_owned();
@@ -274,6 +293,6 @@ criterion_group! {
         .sample_size(30)
         .warm_up_time(Duration::from_millis(300))
         .measurement_time(Duration::from_secs(1));
-    targets = whole, place, json, text, hello
+    targets = whole, place, networks, json, text, hello
 }
 criterion_main!(benches);
