@@ -62,6 +62,7 @@ pub use sections::group::replacements::{add_replacements, removed_terms, replace
 pub use sections::group::requests_max::RequestsMax;
 pub use sections::group::retry::{Retry, RetryOn};
 pub use sections::group::scrape::{Metric, Scrape};
+pub use sections::group::source::GroupSource;
 pub use sections::group::sticky::{
     COOKIE_TTL_MAX, SameSite, SessionField, StickyConfig, StickySecrets,
 };

@@ -569,6 +569,8 @@ fn raise_descriptors(config: &Config) {
     let connections = config
         .listeners
         .iter()
+        // Flows take only the descriptors that are left.
+        .filter(|listener| !listener.protocol.is_udp())
         .map(|listener| listener.connections_max)
         .filter(|max| *max != default)
         .map(u64::from)
@@ -605,6 +607,12 @@ fn serve(
     cpus: &[Option<usize>],
     io: IoKind,
 ) -> io::Result<ExitOutcome> {
+    let groups = &initial.config.groups;
+    if let Some(privilege) = &setting.bind_privilege
+        && !groups.iter().any(|group| group.connects_as_client())
+    {
+        privilege.give_up_raw_sockets()?;
+    }
     let kick = Kick::new()?;
     let gauges = Arc::new(ResourceSampler::open());
     let logs = logs::start(&initial.config, cpus.len())?;
@@ -631,6 +639,11 @@ fn serve(
     tracing::info!(pid, workers = cpus.len(), cpus = ?pinned, "started");
     // An upgrade would start a second demonstration, or lack the objects from Kubernetes.
     let can_upgrade = setting.on_ready.is_none();
+    let start_launcher = || match &setting.bind_privilege {
+        Some(privilege) => privilege.without(Launcher::start),
+        None => Launcher::start(),
+    };
+    let launcher = can_upgrade.then(start_launcher).transpose()?;
     let setup = ControlSetup {
         initial,
         config_path: setting.config_path,
@@ -643,7 +656,7 @@ fn serve(
         access_log: Some(logs.handle),
         collecting: logs.collecting,
         claim: setting.claim,
-        launcher: can_upgrade.then(Launcher::start).transpose()?,
+        launcher,
         on_ready: setting.on_ready,
         signals: setting.orders.is_none(),
         orders: setting.orders,

@@ -92,7 +92,7 @@ const FLOORS: [Floors; 4] = [
         module_path: "crate::",
         floors: &[
             &["worker"],
-            &["http", "tcp"],
+            &["http", "tcp", "udp"],
             &["context"],
             &["journal"],
             &["exchange"],

@@ -33,6 +33,7 @@ const SEVERAL_ISSUERS: &str = "jwt with a list";
 const NO_AUDIENCE: &str = "jwt.audience = []";
 const WILDCARD_NAME: &str = "certificate.names with a wildcard";
 const COUNTRY_VARIABLE: &str = "{client_country}";
+const CLIENT_SOURCE: &str = "group.source = \"client\"";
 /// 0.10 would let this hold expire, and add keys beside it.
 const CONVERSION: &str = "the conversion of a shard rule";
 
@@ -43,7 +44,7 @@ pub fn vocabulary() -> BTreeSet<String> {
     terms.extend([NO_RETRY_AFTER_RESET, STICKY_SECRETS, NO_IDLE_TIMEOUT].map(str::to_owned));
     terms.extend([CONVERSION, LOGIN_HOST, SEVERAL_ISSUERS, NO_AUDIENCE].map(str::to_owned));
     terms.extend([NO_OUTLIER, SHORT_EJECTION, PROXY_WITH_TLS, WILDCARD_NAME].map(str::to_owned));
-    terms.insert(COUNTRY_VARIABLE.to_owned());
+    terms.extend([COUNTRY_VARIABLE, CLIENT_SOURCE].map(str::to_owned));
     visit_keys(Config::KEYS, "", &mut |path, key| {
         terms.insert(path.to_owned());
         terms.extend(key_words(key).map(|word| word_term(path, word)));
@@ -154,6 +155,9 @@ fn add_table(
     }
     if section == "group" && table.contains_key("proxy_protocol") && table.contains_key("tls") {
         terms.insert(PROXY_WITH_TLS.to_owned());
+    }
+    if section == "group" && list_at(table, "source").contains(&"client".into()) {
+        terms.insert(CLIENT_SOURCE.to_owned());
     }
     if section == "group.outlier" && has_short_ejection(table) {
         terms.insert(SHORT_EJECTION.to_owned());

@@ -22,7 +22,8 @@ section! {
     /// the nodes count together if it permits at most 10 requests a second; of a higher rate, each
     /// serving node permits an equal part.
     pub struct RateLimit (inline) {
-        /// Number of requests in the time `per`; on a tcp listener, of connections.
+        /// Number of requests in the time `per`; on a tcp listener, of connections; on a udp
+        /// listener, of datagrams.
         requests: u32, in 1..=1_000_000, like 100;
         /// The period in which a client may send that number of requests.
         per: Duration = SECOND, in SECOND..=DAY;

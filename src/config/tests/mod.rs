@@ -15,6 +15,7 @@ mod require;
 mod round_trip;
 mod shards;
 mod site;
+mod udp;
 
 const GROUP: &str = "[[group]]\nname = \"app\"\nbackends = [\"127.0.0.1:9001\"]\n";
 const LISTENER: &str =

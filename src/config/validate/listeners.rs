@@ -23,6 +23,30 @@ use crate::sections::shard::ShardKeySource;
 const HTTP: &str = "forwarded trusted_proxies client_address_header request_id \
                     decision_headers via monitor_path limits http2 timeouts";
 
+/// The protocols whose ports an address occupies.
+#[derive(Clone, Copy, PartialEq)]
+enum Transports {
+    Tcp,
+    Udp,
+    Both,
+}
+
+impl Transports {
+    fn for_listener(listener: &ListenerConfig) -> Transports {
+        if listener.protocol.is_udp() {
+            Transports::Udp
+        } else if listener.http3.is_some() {
+            Transports::Both
+        } else {
+            Transports::Tcp
+        }
+    }
+
+    fn meet(self, other: Transports) -> bool {
+        self == other || self == Transports::Both || other == Transports::Both
+    }
+}
+
 /// Replaces the addresses of listeners that have another address on this node (`listen`).
 pub(super) fn use_node_addresses(config: &mut Config, root: &Value<'_>, reader: &mut Reader<'_>) {
     let written = root.get("listen").map_or(&[][..], Value::items);
@@ -74,7 +98,12 @@ pub(super) fn check_all(config: &Config, root: &Value<'_>, reader: &mut Reader<'
             Some(DestinationRef::Shard(rule)) => Some(rule),
             _ => None,
         };
-        if listener.protocol.is_relayed() {
+        if listener.protocol.is_udp() {
+            check_rates(&listener.rate_limits, keys, reader);
+            if keys.get("group").or_else(|| keys.get("shard")).is_none() {
+                reader.missing(keys.place, "group", "add group = \"app\"");
+            }
+        } else if listener.protocol.is_relayed() {
             let mut plain = ListenerConfig::clone(listener);
             // Sets the timeouts that do apply to a tcp listener to their defaults, so that they are
             // not reported.
@@ -133,7 +162,7 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
         .into_iter()
         .flat_map(|admin| [admin.get("address"), admin.get("health_address")])
         .flatten()
-        .map(|value| (value, parse_address(value)));
+        .map(|value| (value, parse_address(value), Transports::Tcp));
     let listeners = root
         .get("listener")
         .map_or(&[][..], Value::items)
@@ -151,13 +180,17 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
                 .filter(move |_| is_sound)
                 .filter_map(move |(at, address)| {
                     let value = written.get(at).or(written.first())?;
-                    Some((value, Some(address.clone())))
+                    Some((
+                        value,
+                        Some(address.clone()),
+                        Transports::for_listener(listener),
+                    ))
                 })
         });
     let own = config.own_interfaces();
     // Addresses by port, because only addresses with the same port can overlap.
-    let mut seen: HashMap<u16, Vec<(Address, Place)>> = HashMap::new();
-    for (value, address) in admin.chain(listeners) {
+    let mut seen: HashMap<u16, Vec<(Address, Transports, Place)>> = HashMap::new();
+    for (value, address, transports) in admin.chain(listeners) {
         let Some(address) = address else { continue };
         if let Address::Unix(_) = address
             && let Some(interface) = own.reached_at(&address)
@@ -166,17 +199,25 @@ fn check_addresses(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) {
             reader.error(value.place, what, "use another path");
         }
         let same_port = seen.entry(address.port()).or_default();
-        if let Some((other, first)) = same_port.iter().find(|(other, _)| overlap(other, &address)) {
+        let clash = same_port
+            .iter()
+            .find(|(other, theirs, _)| transports.meet(*theirs) && overlap(other, &address));
+        if let Some((other, theirs, first)) = clash {
             let place = reader.place(*first);
             let what = if *other == address {
                 format!("{address} is already used {place}")
             } else {
                 format!("{address} overlaps with {other} {place}")
             };
-            let fix = "use another port, or one listener for both";
+            let fix = match (transports, theirs) {
+                (Transports::Udp, Transports::Both) | (Transports::Both, Transports::Udp) => {
+                    "use another port, or remove http3, which needs this UDP port"
+                }
+                _ => "use another port, or one listener for both",
+            };
             reader.conflict(value.place, what, fix);
         }
-        same_port.push((address, value.place));
+        same_port.push((address, transports, value.place));
     }
 }
 

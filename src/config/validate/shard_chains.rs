@@ -95,6 +95,10 @@ impl KeyProvider {
     }
 
     fn lacks(self, place: KeyPlace) -> Option<Lack> {
+        if self.protocol.is_udp() {
+            let fix = "use a rule whose key is client_address or random";
+            return Some(("on a udp listener", fix));
+        }
         let is_relayed = self.protocol.is_relayed();
         match place {
             KeyPlace::Request if is_relayed => Some((

@@ -60,6 +60,12 @@ fn error(
     listener: &ListenerConfig,
     relays: bool,
 ) -> Option<(&'static str, &'static str)> {
+    if listener.protocol.is_udp() {
+        return Some((
+            "is a udp listener, whose datagrams name no host",
+            "remove it, and write group in the listener",
+        ));
+    }
     let is_tcp = listener.protocol.is_relayed();
     if relays && !is_tcp && !site.is_passed_through() {
         return Some((

@@ -8,7 +8,10 @@ use crate::Config;
 use crate::reader::problem::Reader;
 use crate::reader::value::Value;
 use crate::sections::group::GroupConfig;
+use crate::sections::group::policy::PolicyKind;
+use crate::sections::group::requests_max::RequestsMax;
 use crate::sections::listener::{DestinationRef, Protocol};
+use crate::sections::shard::ShardConfig;
 
 /// A group that cannot serve the connections of a listener.
 pub(crate) struct UnfitGroup {
@@ -28,12 +31,20 @@ pub(super) fn check(config: &Config, root: &Value<'_>, reader: &mut Reader<'_>) 
 
 /// Returns the first group that cannot serve a listener which leads to it.
 pub(crate) fn find(config: &Config) -> Option<UnfitGroup> {
-    let mut protocols = config.listeners.iter().map(|listener| listener.protocol);
-    let has_postgresql = protocols.any(|protocol| protocol == Protocol::Postgresql);
-    let may_be_unfit = |group: &GroupConfig| {
-        has_postgresql && group.tls.is_some() || startup_protocol(group).is_some()
+    let has = |protocol| {
+        config
+            .listeners
+            .iter()
+            .any(|listener| listener.protocol == protocol)
     };
-    if !config.groups.iter().any(|group| may_be_unfit(group)) {
+    let has_postgresql = has(Protocol::Postgresql);
+    let may_be_unfit = |group: &GroupConfig| {
+        has_postgresql && group.tls.is_some()
+            || startup_protocol(group).is_some()
+            || group.connects_as_client()
+    };
+    let checks_sites = config.groups.iter().any(|group| may_be_unfit(group));
+    if !checks_sites && !has(Protocol::Udp) {
         return None;
     }
     let mut entrances = Vec::new();
@@ -41,10 +52,12 @@ pub(crate) fn find(config: &Config) -> Option<UnfitGroup> {
         let provider = KeyProvider::new(listener, None);
         entrances.push((at, provider, Vec::from_iter(listener.destination)));
     }
-    for site in config.sites.iter() {
-        for (at, listener) in config.serving_listeners(site) {
-            let provider = KeyProvider::new(listener, Some(site));
-            entrances.push((at, provider, site_destinations(site).collect()));
+    if checks_sites {
+        for site in config.sites.iter() {
+            for (at, listener) in config.serving_listeners(site) {
+                let provider = KeyProvider::new(listener, Some(site));
+                entrances.push((at, provider, site_destinations(site).collect()));
+            }
         }
     }
     let mut seen = BTreeSet::new();
@@ -53,29 +66,59 @@ pub(crate) fn find(config: &Config) -> Option<UnfitGroup> {
             if !seen.insert((provider, destination)) {
                 continue;
             }
-            match destination {
+            let found = match destination {
                 DestinationRef::Shard(rule) => {
                     let rule = config.shards.get(rule.0);
                     next.extend(rule.into_iter().flat_map(|rule| rule.named_destinations()));
+                    rule.and_then(|rule| rule_problem(rule, provider))
                 }
                 DestinationRef::Group(group) => {
                     let group = config.groups.get(group.0);
-                    if let Some((what, fix)) = group.and_then(|group| problem(group, provider)) {
-                        return Some(UnfitGroup {
-                            listener,
-                            what,
-                            fix,
-                        });
-                    }
+                    group.and_then(|group| problem(group, provider))
                 }
+            };
+            if let Some((what, fix)) = found {
+                return Some(UnfitGroup {
+                    listener,
+                    what,
+                    fix,
+                });
             }
         }
     }
     None
 }
 
+fn rule_problem(rule: &ShardConfig, provider: KeyProvider) -> Option<(String, &'static str)> {
+    (provider.protocol.is_udp() && rule.stateful).then(|| {
+        let what = format!(
+            "leads to shard rule {}, which is stateful, but nothing tells weir when a backend has \
+             finished with a datagram",
+            rule.name
+        );
+        (what, "use a rule without stateful")
+    })
+}
+
 fn problem(group: &GroupConfig, provider: KeyProvider) -> Option<(String, &'static str)> {
     let name = &group.name;
+    if provider.protocol == Protocol::Http && group.connects_as_client() {
+        return Some((
+            format!(
+                "leads to group {name}, whose source = \"client\" is only for TCP and UDP: HTTP \
+                 requests of different clients share connections"
+            ),
+            "remove source from the group; its backends find the client in X-Forwarded-For",
+        ));
+    }
+    if provider.protocol.is_udp()
+        && let Some(setting) = setting_without_udp(group)
+    {
+        return Some((
+            format!("leads to group {name}, whose {setting} does not work with UDP"),
+            "remove that from the group, or give the udp listener a group of its own",
+        ));
+    }
     if provider.protocol == Protocol::Postgresql && group.tls.is_some() {
         return Some((
             format!("leads to group {name}, whose tls would break the channel binding of SCRAM"),
@@ -86,6 +129,23 @@ fn problem(group: &GroupConfig, provider: KeyProvider) -> Option<(String, &'stat
     let (lack, fix) = provider.lacks_startup(startup_protocol(group)?)?;
     let what = format!("leads to group {name}, whose hash_on is not available {lack}");
     Some((what, fix))
+}
+
+fn setting_without_udp(group: &GroupConfig) -> Option<&'static str> {
+    let settings = [
+        (group.tls.is_some(), "tls"),
+        (group.proxy_protocol.is_some(), "proxy_protocol"),
+        (group.policy == PolicyKind::Failover, "failover policy"),
+        (group.hedge.is_some(), "hedge"),
+        (group.rebalance.is_some(), "rebalance_connections"),
+        (
+            group.requests_max == Some(RequestsMax::Auto),
+            "requests_max = \"auto\"",
+        ),
+        (group.has_unix_socket(), "unix socket"),
+    ];
+    let mut settings = settings.into_iter();
+    settings.find_map(|(is_used, name)| is_used.then_some(name))
 }
 
 fn startup_protocol(group: &GroupConfig) -> Option<Protocol> {

@@ -22,6 +22,7 @@ pub use unix_socket::ReplacementFile;
 use weir_base::address::Address;
 use weir_link::ListenSocket;
 use weir_planner::compile::OpenListener;
+use weir_runtime::reuseport;
 
 /// A listener that could not be opened.
 #[derive(Debug)]
@@ -145,6 +146,57 @@ pub fn open(
             quic: None,
         });
     }
+}
+
+/// Opens the sockets of a udp listener, like [`open`]. The kernel gives all datagrams from one
+/// address and port to the same socket.
+///
+/// # Errors
+/// If any of them cannot be opened; then none stays open.
+pub fn open_udp(
+    wanted: OpenListener,
+    name: &str,
+    workers: usize,
+    handed: Vec<OwnedFd>,
+) -> Result<Vec<ListenSocket>, ListenError> {
+    let (address, sockets) = bind_udp(&wanted, workers, handed).map_err(|source| ListenError {
+        listener: name.to_owned(),
+        source: match source.kind() {
+            io::ErrorKind::AddrInUse => io::Error::other(format!(
+                "the UDP port is in use; `ss -lunp sport = :{}` shows by which process",
+                wanted.address.port()
+            )),
+            _ => source,
+        },
+        address: wanted.address.clone(),
+    })?;
+    let sockets = sockets.into_iter().map(|fd| ListenSocket {
+        listener: wanted.slot,
+        address: address.into(),
+        fd: Arc::new(fd),
+        quic: None,
+    });
+    Ok(sockets.collect())
+}
+
+/// Adds sockets until each worker has one, and returns them with the address that they have.
+fn bind_udp(
+    wanted: &OpenListener,
+    workers: usize,
+    mut sockets: Vec<OwnedFd>,
+) -> io::Result<(SocketAddr, Vec<OwnedFd>)> {
+    let address = wanted.address.socket_addr();
+    let mut address = address.ok_or(io::ErrorKind::InvalidInput)?;
+    if sockets.is_empty() {
+        let first = Socket::from(reuseport::bind(address, wanted.share_port)?);
+        first.set_reuse_port(true)?;
+        address = first.local_addr()?.as_socket().unwrap_or(address);
+        sockets.push(first.into());
+    }
+    while sockets.len() < workers {
+        sockets.push(reuseport::bind(address, true)?);
+    }
+    Ok((address, sockets))
 }
 
 /// Reuses a socket as the other process has configured it, except for the backlog.

@@ -19,6 +19,7 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod udp;
 mod upstreams;
 mod worker;
 

@@ -1,5 +1,5 @@
 #![allow(unsafe_code)]
-//! UDP sockets for QUIC: batches of datagrams in and out.
+//! Listening UDP sockets, of QUIC and of udp listeners: batches of datagrams in and out.
 //!
 //! They are no operations of the ring. A worker waits for readiness and then makes these calls,
 //! with io_uring as with epoll.
@@ -25,6 +25,9 @@ pub const BATCH_MAX: usize = 32;
 
 /// Buffer size for one received datagram. The limit advertised to clients is 1,472 bytes.
 const DATAGRAM_BYTES: usize = 2048;
+
+/// Buffer size in which every datagram fits.
+pub const WHOLE_DATAGRAM_BYTES: usize = 1 << 16;
 
 /// Maximum number of datagrams in one send. The kernel permits 64, but only 64 KiB in all.
 const SEGMENTS_MAX: usize = 44;
@@ -73,6 +76,28 @@ impl DatagramSocket {
         })
     }
 
+    /// Sets the options for relayed datagrams. Unlike those of QUIC, they may be fragmented.
+    ///
+    /// # Errors
+    /// If the kernel rejects one of them.
+    pub fn for_relay(fd: BorrowedFd<'_>) -> io::Result<DatagramSocket> {
+        let socket = DatagramSocket::new(fd)?;
+        set_option(
+            fd,
+            libc::IPPROTO_IP,
+            libc::IP_MTU_DISCOVER,
+            libc::IP_PMTUDISC_WANT,
+        );
+        set_option(
+            fd,
+            libc::IPPROTO_IPV6,
+            libc::IPV6_MTU_DISCOVER,
+            libc::IPV6_PMTUDISC_WANT,
+        );
+        set_option(fd, libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 0);
+        Ok(socket)
+    }
+
     /// Returns how many datagrams one send may have.
     #[must_use]
     pub fn segments_max(&self) -> usize {
@@ -116,6 +141,14 @@ impl DatagramSocket {
         }
         result
     }
+}
+
+/// Sends one datagram from the local address of `path`.
+///
+/// # Errors
+/// `AGAIN` if there is no room, or why the address cannot be reached.
+pub fn send_one(fd: BorrowedFd<'_>, path: DatagramPath, bytes: &[u8]) -> Result<(), Errno> {
+    send_message(fd, path, bytes, None)
 }
 
 /// Sends `bytes` as one datagram, or as several of `segment_size` bytes.
@@ -189,20 +222,31 @@ impl ControlMessages {
 
 impl Default for DatagramBatch {
     fn default() -> DatagramBatch {
-        DatagramBatch {
-            bytes: vec![0; BATCH_MAX * DATAGRAM_BYTES].into(),
-            received: Vec::with_capacity(BATCH_MAX),
-        }
+        DatagramBatch::new(DATAGRAM_BYTES)
     }
 }
 
 impl DatagramBatch {
+    /// Creates a batch for datagrams of up to `length_max` bytes.
+    #[must_use]
+    pub fn new(length_max: usize) -> DatagramBatch {
+        DatagramBatch {
+            bytes: vec![0; BATCH_MAX * length_max].into(),
+            received: Vec::with_capacity(BATCH_MAX),
+        }
+    }
+
+    fn length_max(&self) -> usize {
+        self.bytes.len() / BATCH_MAX
+    }
+
     /// Replaces the datagrams by those that wait at a socket. There are none after an error, which
     /// concerns a single datagram at most.
     pub fn receive(&mut self, fd: BorrowedFd<'_>, socket: &DatagramSocket) {
         self.clear();
         let Some(state) = &socket.state else { return };
-        let mut spaces = self.bytes.chunks_mut(DATAGRAM_BYTES);
+        let length_max = self.length_max();
+        let mut spaces = self.bytes.chunks_mut(length_max);
         let mut spaces: [IoSliceMut<'_>; BATCH_MAX] =
             std::array::from_fn(|_| IoSliceMut::new(spaces.next().unwrap_or_default()));
         let mut headers = [RecvMeta::default(); BATCH_MAX];
@@ -213,7 +257,7 @@ impl DatagramBatch {
                 local: header.dst_ip,
                 ecn: header.ecn.map_or(0, |ecn| ecn as u8),
             };
-            self.received.push((path, header.len.min(DATAGRAM_BYTES)));
+            self.received.push((path, header.len.min(length_max)));
         }
     }
 
@@ -226,7 +270,8 @@ impl DatagramBatch {
     /// # Panics
     /// If the batch is full, or the datagram too long.
     pub fn push(&mut self, path: DatagramPath, bytes: &[u8]) {
-        let space = &mut self.bytes[self.received.len() * DATAGRAM_BYTES..][..DATAGRAM_BYTES];
+        let length_max = self.length_max();
+        let space = &mut self.bytes[self.received.len() * length_max..][..length_max];
         space[..bytes.len()].copy_from_slice(bytes);
         self.received.push((path, bytes.len()));
     }
@@ -238,7 +283,7 @@ impl DatagramBatch {
     }
 
     pub fn each(&self) -> impl Iterator<Item = (DatagramPath, &[u8])> {
-        let spaces = self.bytes.chunks(DATAGRAM_BYTES);
+        let spaces = self.bytes.chunks(self.length_max());
         let received = self.received.iter().zip(spaces);
         received.map(|((path, length), space)| (*path, &space[..*length]))
     }

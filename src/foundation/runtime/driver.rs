@@ -20,6 +20,9 @@ use crate::buffers::{BufPool, Segment};
 use crate::datagrams::{self, DatagramBatch, DatagramSocket};
 use crate::net;
 
+/// The error of a connection that cannot come from the address of a client.
+pub const UNUSABLE_CLIENT: Errno = Errno::DESTADDRREQ;
+
 /// The interface of the kernel that a driver uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
@@ -212,6 +215,14 @@ pub trait SystemCalls {
     /// Those of that function.
     fn connect(&self, address: &SocketAddr, source: Option<IpAddr>) -> Result<OwnedFd, Errno> {
         net::connect(address, source)
+    }
+
+    /// Calls [`net::connect_as`].
+    ///
+    /// # Errors
+    /// Those of that function.
+    fn connect_as(&self, address: &SocketAddr, client: IpAddr) -> Result<OwnedFd, Errno> {
+        net::connect_as(address, client)
     }
 
     /// Calls [`net::connect_unix`].

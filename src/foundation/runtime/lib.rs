@@ -21,3 +21,4 @@ pub mod ring;
 pub mod task;
 #[cfg(test)]
 mod tests;
+pub mod udp;

@@ -5,7 +5,7 @@
 use std::io;
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
@@ -18,8 +18,10 @@ use rustix::net::{
     SocketAddrUnix, SocketFlags, SocketType,
 };
 use rustix::pipe::{PipeFlags, SpliceFlags};
+use socket2::SockRef;
 use weir_base::address::{UNIX_CLIENT, UnixPath};
 
+use crate::driver::UNUSABLE_CLIENT;
 use crate::fs::links;
 
 /// Starts a connection, from the local address `source` if one is given. The connection is usable
@@ -33,13 +35,7 @@ use crate::fs::links;
 /// Out of descriptors or ports, or an address that cannot be reached at all. `ADDRNOTAVAIL` also
 /// when `source` is no address of this machine.
 pub fn connect(address: &SocketAddr, source: Option<IpAddr>) -> Result<OwnedFd, Errno> {
-    let family = if address.is_ipv4() {
-        AddressFamily::INET
-    } else {
-        AddressFamily::INET6
-    };
-    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
-    let fd = rustix::net::socket_with(family, SocketType::STREAM, flags, None)?;
+    let fd = socket_for(address, SocketType::STREAM)?;
     sockopt::set_tcp_nodelay(&fd, true)?;
     if let Some(source) = source {
         bind_without_port(&fd)?;
@@ -49,6 +45,72 @@ pub fn connect(address: &SocketAddr, source: Option<IpAddr>) -> Result<OwnedFd, 
         Ok(()) | Err(Errno::INPROGRESS) => Ok(fd),
         Err(error) => Err(error),
     }
+}
+
+/// Starts a connection like [`connect`], from the address of a client.
+///
+/// # Errors
+/// Those of that function, or [`UNUSABLE_CLIENT`].
+pub fn connect_as(address: &SocketAddr, client: IpAddr) -> Result<OwnedFd, Errno> {
+    let fd = socket_for(address, SocketType::STREAM)?;
+    sockopt::set_tcp_nodelay(&fd, true)?;
+    bind_without_port(&fd)?;
+    connect_transparently(&fd, address, client)?;
+    Ok(fd)
+}
+
+/// Binds a socket to the address of a client, with a port of the kernel's choice, and connects it.
+pub(crate) fn connect_transparently(
+    fd: &OwnedFd,
+    address: &SocketAddr,
+    client: IpAddr,
+) -> Result<(), Errno> {
+    // The kernel would replace these by an address of its own.
+    let is_replaced = client.is_unspecified()
+        || client.is_multicast()
+        || client == Ipv4Addr::BROADCAST
+        || client != client.to_canonical();
+    if is_replaced || client.is_ipv4() != address.is_ipv4() {
+        return Err(UNUSABLE_CLIENT);
+    }
+    set_transparent(fd, client).map_err(|_| UNUSABLE_CLIENT)?;
+    rustix::net::bind(fd, &SocketAddr::new(client, 0)).map_err(|error| match error {
+        Errno::ADDRINUSE => Errno::ADDRNOTAVAIL,
+        _ => UNUSABLE_CLIENT,
+    })?;
+    match rustix::net::connect(fd, address) {
+        Ok(()) | Err(Errno::INPROGRESS) => Ok(()),
+        // A loopback address cannot reach another machine.
+        Err(Errno::INVAL) => Err(UNUSABLE_CLIENT),
+        Err(error) => Err(error),
+    }
+}
+
+fn set_transparent(fd: &OwnedFd, client: IpAddr) -> io::Result<()> {
+    match client {
+        IpAddr::V4(_) => SockRef::from(fd).set_ip_transparent_v4(true),
+        IpAddr::V6(_) => SockRef::from(fd).set_ip_transparent_v6(true),
+    }
+}
+
+/// Reports whether the calling thread has the privilege that [`connect_as`] needs.
+#[must_use]
+pub fn may_connect_as_client() -> bool {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    socket_for(&address, SocketType::STREAM)
+        .is_ok_and(|fd| set_transparent(&fd, address.ip()).is_ok())
+}
+
+/// Opens a socket of the family of `address`.
+#[inline]
+pub(crate) fn socket_for(address: &SocketAddr, kind: SocketType) -> Result<OwnedFd, Errno> {
+    let family = if address.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    rustix::net::socket_with(family, kind, flags, None)
 }
 
 /// Connects to a unix socket, which takes no time.

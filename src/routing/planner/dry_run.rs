@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weir_balance::admission::client_limits::ClientLimits;
-use weir_balance::table::Table;
+use weir_balance::table::{Listener, Table};
 use weir_base::epoch::Epoch;
 use weir_config::{
     ALL_BACKENDS_MAX, BACKENDS_MAX, BackendAddress, Capacity, Config, GroupConfig, GroupRef,
@@ -219,11 +219,12 @@ fn unknown(config: &Config, facts: &Discovered) -> Vec<String> {
 
 /// Returns the listeners at addresses that the `other` table lacks. A new name opens no socket.
 fn listeners_only_in(table: &Table, other: &Table) -> Vec<String> {
-    let others = other.listeners.iter().flatten();
-    let addresses: BTreeSet<_> = others.map(|listener| &listener.address).collect();
+    let socket =
+        |listener: &Arc<Listener>| (listener.address.clone(), listener.config.protocol.is_udp());
+    let sockets: BTreeSet<_> = other.listeners.iter().flatten().map(socket).collect();
     let listeners = table.listeners.iter().flatten();
     let mut found: Vec<String> = listeners
-        .filter(|listener| !addresses.contains(&listener.address))
+        .filter(|listener| !sockets.contains(&socket(listener)))
         .map(|listener| format!("{} {}", listener.config.name, listener.address))
         .collect();
     found.sort_unstable();

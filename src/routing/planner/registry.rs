@@ -56,9 +56,9 @@ const REMEMBERED_BACKENDS_MAX: usize = 1024;
 /// group may be replaced several times in the life of a connection.
 const PREVIOUS_PER_LIVE_MAX: usize = 4;
 
-/// The identity of a listener: its address. With port 0 the kernel gives each listener another
-/// port, so the name is part of it.
-type ListenerIdentity = (Address, Option<Arc<str>>);
+/// The identity of a listener: its address, and whether that is one of UDP. With port 0 the kernel
+/// gives each listener another port, so the name is part of it.
+type ListenerIdentity = (Address, bool, Option<Arc<str>>);
 
 /// The identity of a backend: its group, id and address.
 type BackendIdentity = (GroupSlot, Arc<str>, Address);
@@ -486,7 +486,8 @@ impl Registry {
     ) -> (ListenerSlot, ListenerState) {
         let name = &config.name;
         let is_any_port = address.socket_addr().is_some_and(|ip| ip.port() == 0);
-        let identity = (address, is_any_port.then(|| Arc::clone(name)));
+        let is_udp = config.protocol.is_udp();
+        let identity = (address, is_udp, is_any_port.then(|| Arc::clone(name)));
         let workers = self.workers;
         let (slot, state) = self
             .listeners

@@ -1,4 +1,4 @@
-//! The TCP relay.
+//! The relays of TCP and UDP.
 
 mod backend_limits;
 mod backpressure;
@@ -14,3 +14,4 @@ mod protocols;
 mod silence;
 mod sni;
 mod sources;
+mod udp;

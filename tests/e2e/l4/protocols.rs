@@ -1,4 +1,5 @@
-//! Real brokers, databases and their clients, through listeners that read the first message.
+//! Real brokers, databases and their clients, through listeners that read the first message or
+//! connect from the address of the client.
 
 use crate::support::tool;
 
@@ -14,6 +15,14 @@ fn devices_return_to_their_brokers_and_haproxy_reads_the_header_before_tls() {
 fn databases_are_reached_in_every_mode_of_tls_and_cancel_and_move() {
     tool::needs("psql");
     run("postgresql");
+}
+
+#[test]
+#[ignore = "needs root, nft, systemd-analyze and PostgreSQL"]
+fn backends_in_another_network_see_the_client_after_the_switch_of_user_and_an_upgrade() {
+    tool::needs("nft");
+    tool::needs("psql");
+    run("client-source");
 }
 
 fn run(case: &str) {

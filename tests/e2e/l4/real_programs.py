@@ -181,8 +181,102 @@ def move_a_database(moves):
     print(f"{len(confirmed)} rows after {moves} moves")
 
 
+ECHO_SENDER = """
+import socket
+server = socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)
+server.bind(("::", 53))
+while True:
+    _, sender = server.recvfrom(9)
+    server.sendto(sender[0].removeprefix("::ffff:").encode(), sender)
+"""
+
+
+def join_network(number):
+    """Makes a namespace whose router is this one, and returns the command that enters it."""
+    holder = start("unshare -n sleep infinity")
+    wait_until(lambda: os.readlink(f"/proc/{holder.pid}/ns/net") != os.readlink("/proc/self/ns/net"))
+    enter = f"nsenter -n -t {holder.pid}"
+    run(f"ip link add v{number} type veth peer name v{number} netns {holder.pid}")
+    for prefix, host in ("", 1), (enter, 2):
+        run(f"{prefix} ip address add 10.0.{number}.{host}/24 dev v{number}")
+        run(f"{prefix} ip address add fd00:{number}::{host}/64 dev v{number} nodad")
+        run(f"{prefix} ip link set v{number} up")
+    run(f"{enter} ip route add default via 10.0.{number}.1 && {enter} ip route add default via fd00:{number}::1")
+    return enter
+
+
+def as_service(deploy):
+    """Returns a command that gives a program the capabilities of the systemd unit with its drop-in."""
+    run(f"mkdir weir.service.d && cp {deploy}/client-source/client-source.conf weir.service.d")
+    run(f"cp {deploy}/systemd/weir.service .")
+    unit = run("SYSTEMD_LOG_LEVEL=debug systemd-analyze verify ./weir.service", check=False)
+    ambient, bounding = (
+        "-all" + unit.split(f"{key}:")[1].splitlines()[0].replace(" cap_", ",+")
+        for key in ("AmbientCapabilities", "CapabilityBoundingSet")
+    )
+    capabilities = f"--inh-caps {ambient} --ambient-caps {ambient} --bounding-set {bounding}"
+    return f"setpriv --reuid postgres --regid postgres --clear-groups --no-new-privs {capabilities}"
+
+
+def client_source():
+    client, server = join_network(1), join_network(2)
+    programs = max(glob.glob("/usr/lib/postgresql/*/bin"))
+    # The user must be able to start the program in an upgrade.
+    run(f"cp {WEIR} weir && chown -R postgres .")
+    as_postgres = f"setpriv --reuid postgres --regid postgres --clear-groups {programs}"
+    run(f"{as_postgres}/initdb --no-sync -A trust a && echo 'host all all all trust' >> a/pg_hba.conf")
+    start(f"{server} {as_postgres}/postgres -D a -h '*' -k '' -c fsync=off -c log_min_messages=panic")
+    Path("echo.py").write_text(ECHO_SENDER)
+    start(f"{server} python3 echo.py")
+    wait_until(lambda: "accepting" in run("pg_isready -h 10.0.2.2", check=False))
+    text = f'user = "postgres"\nworkers = 2\nadmin.unix = "{os.getcwd()}/admin.sock"\n'
+    text += f'upgrade.socket = "{os.getcwd()}/upgrade.sock"\n'
+    for name, port, backends in ("tcp", 5432, ["10.0.2.2"]), ("udp", 53, ["10.0.2.2", "[fd00:2::2]"]):
+        text += f'[[listener]]\nname = "{name}"\nprotocol = "{name}"\ngroup = "{name}"\n'
+        text += f'address = ["0.0.0.0:{port}", "[::]:{port}"]\nallow = ["10.0.0.0/8", "fd00::/8"]\n'
+        text += f'[[group]]\nname = "{name}"\nbackends = {[f"{host}:{port}" for host in backends]}\n'
+        text += 'source = "client"\ntimeouts.connect = "2s"\noutlier = false\n'
+    Path("weir.toml").write_text(text)
+    unprivileged = run("setpriv --bounding-set -net_raw ./weir run -c weir.toml", check=False)
+    assert "needs CAP_NET_RAW" in unprivileged, unprivileged
+    node = start(f"{os.getcwd()}/weir run -c weir.toml 2> log")
+    wait_until(lambda: is_open(5432))
+
+    def seen_by_postgresql(host):
+        return run(f"{client} psql -h {host} -U postgres -Atc 'SELECT inet_client_addr()'", check=False)
+
+    def wait_for_log(words):
+        wait_until(lambda: words in Path("log").read_text())
+
+    seen_by_postgresql("10.0.1.1")
+    wait_for_log("checks use weir's own address")
+    deploy = Path(__file__).parents[3] / "config/deploy"
+    for _ in range(2):
+        run(f"{deploy}/client-source/client-source-routes")
+    seen_by_postgresql("fd00:1::1")
+    wait_for_log("the same address family")
+
+    def check_addresses():
+        wait_until(lambda: seen_by_postgresql("10.0.1.1") == "10.0.1.2")
+        for network in "10.0.1.", "fd00:1::":
+            ask = f"exec 3<>/dev/udp/{network}1/53; echo >&3; timeout 1 dd bs=99 count=1 status=none <&3"
+            wait_until(lambda ask=ask, own=f"{network}2": run(f"{client} bash -c '{ask}'", check=False) == own)
+
+    check_addresses()
+    statuses = [path.read_text() for path in Path(f"/proc/{node.pid}/task").glob("*/status")]
+    permitted = {int(status.split("CapPrm:")[1].split()[0], 16) for status in statuses}
+    assert permitted == {0, 1 << 13}, permitted
+    run(f"kill -USR2 {node.pid}")
+    assert node.wait(PATIENCE) == 0
+    check_addresses()
+    Path("log").write_text("")
+    start(f"{as_service(deploy)} ./weir run -c weir.toml --takeover 2> log")
+    wait_for_log("listener udp serves")
+    check_addresses()
+
+
 with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
     os.chdir(folder)
     make_certificates()
-    {"mqtt": mqtt, "postgresql": postgresql}[CASE]()
+    {"mqtt": mqtt, "postgresql": postgresql, "client-source": client_source}[CASE]()
     print("passed")

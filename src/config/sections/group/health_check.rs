@@ -188,7 +188,8 @@ choices! {
     pub enum CheckKind {
         /// Like "tcp" if HTTP requests can reach the group, or if there is no tcp listener.
         /// Otherwise a backend is checked only after a client's connection to it has failed, until
-        /// it is up again: MySQL and other servers ban hosts that connect without logging in.
+        /// it is up again: MySQL and other servers ban hosts that connect without logging in. A
+        /// group that a udp listener uses is not checked, unless HTTP requests can reach it too.
         Auto = "auto",
         /// No checks.
         None = "none",

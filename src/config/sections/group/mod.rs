@@ -15,6 +15,7 @@ pub(crate) mod replacements;
 pub(crate) mod requests_max;
 pub(crate) mod retry;
 pub(crate) mod scrape;
+pub(crate) mod source;
 pub(crate) mod sticky;
 pub(crate) mod tls;
 
@@ -22,13 +23,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weir_base::address::Address;
 use weir_base::time::ticks::Timeout;
 
 use super::listener::{HEAD_BYTES, TcpKeepalive};
 use super::node::buffer::BufferLimit;
 use super::rules::{RequestRules, ResponseRules};
 use super::shard::{ShardKey, ShardKeySource};
-use crate::reader::address::{self, Network};
+use crate::reader::address::{BackendAddress, HostAddress};
 use crate::reader::declare::Section as _;
 use crate::reader::fields::{Bytes, HOUR, KIB, MIB, MILLISECOND, MINUTE, SECOND};
 use crate::reader::macros::{choices, section};
@@ -48,6 +50,7 @@ use queue::Queue;
 use requests_max::RequestsMax;
 use retry::Retry;
 use scrape::Scrape;
+use source::GroupSource;
 use sticky::StickyConfig;
 use tls::GroupTls;
 
@@ -105,7 +108,10 @@ section! {
         /// turn. Each has its own 64,000 or so ports for each backend address, so add addresses if
         /// ports run out; an address without a free port is skipped. For backends of the other
         /// address family, and without this key, the kernel chooses the address.
-        source: Vec<Network>, as address::source, distinct 256, like ["127.0.0.2", "127.0.1.0/28"];
+        ///
+        /// With "client", tcp and udp listeners connect from the address of each client. This needs
+        /// CAP_NET_RAW, and the backends must route their replies through this node.
+        source: Vec<GroupSource>, distinct 256, like ["127.0.0.2", "127.0.1.0/28"];
         /// Maximum number of retries after a failure that [group.retry] covers; 0 turns retries
         /// off. If the connection of the last retry is refused, the remaining backends are tried,
         /// too.
@@ -294,6 +300,7 @@ fn check_group(group: &mut GroupConfig, keys: &Value<'_>, reader: &mut Reader<'_
     }
     check_failover(group, keys, reader);
     check_locality(group, keys, reader);
+    source::check(group, keys, reader);
     if let Some(written) = keys.get("choices")
         && group.choices != group.policy.default_choices()
         && !matches!(
@@ -436,6 +443,21 @@ impl GroupConfig {
     /// Reports whether the group needs no backends in the configuration.
     pub(crate) fn may_be_empty(&self) -> bool {
         self.backends_file.is_some() || self.empty_status.is_some()
+    }
+
+    /// Reports whether connections to the backends come from the addresses of the clients.
+    #[must_use]
+    pub fn connects_as_client(&self) -> bool {
+        self.source.contains(&GroupSource::Client)
+    }
+
+    pub(crate) fn has_unix_socket(&self) -> bool {
+        self.backends.iter().any(|backend| {
+            matches!(
+                backend.address,
+                BackendAddress::Host(HostAddress::Socket(Address::Unix(_)))
+            )
+        })
     }
 }
 

@@ -64,7 +64,8 @@ impl Http3 {
 
 /// Checks that nothing else in a listener rules out HTTP/3.
 pub(super) fn check(listener: &ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_>) {
-    if listener.http3.is_none() {
+    // The check of a udp listener rejects the section.
+    if listener.http3.is_none() || listener.protocol.is_udp() {
         return;
     }
     let Some(written) = keys.get("http3") else {

@@ -3,6 +3,7 @@
 pub(crate) mod http2;
 pub(crate) mod http3;
 pub(crate) mod tls;
+mod udp;
 pub(crate) mod unix_socket;
 
 use std::sync::Arc;
@@ -66,6 +67,10 @@ section! {
         /// its group or rule gets the connections without a TLS handshake, and those whose server
         /// name (SNI) matches no site; without either they are closed.
         protocol: Protocol = Protocol::Http;
+        /// For "udp": the number of responses to each datagram. With 1 (DNS, RADIUS) or 0 (syslog),
+        /// each datagram is balanced on its own. Without this key, the datagrams from one address
+        /// and port are a flow, which stays with its backend until timeouts.idle.
+        responses: Option<u32>, in 0..=1, like 1;
         destination: Option<DestinationRef>;
         /// Maximum number of connections that the kernel queues until weir accepts them (capped by
         /// net.core.somaxconn).
@@ -77,7 +82,9 @@ section! {
         share_port: bool = false;
         /// Which worker gets a connection.
         steering: Steering = Steering::Hash;
-        /// Maximum open connections, over all workers; further ones wait until others end.
+        /// Maximum open connections, over all workers; further ones wait until others end. On a udp
+        /// listener: flows, or requests without a response; further ones are dropped, and the
+        /// default is 16384.
         connections_max: u32 = 100_000, in 1..=100_000_000;
         /// Maximum open connections of one client, over all workers; further ones are reset. IPv6
         /// addresses with the same first 64 bits count as one client. Connections from
@@ -90,7 +97,7 @@ section! {
         /// them. In each list of networks, "@NAME" stands for a [[network]].
         deny: Vec<NetworkEntry>, distinct 4096, like ["192.0.2.0/24"];
         /// Rate limits for each client. Requests beyond them get 429 with Retry-After; a tcp
-        /// listener resets the connection.
+        /// listener resets the connection, and a udp listener drops the datagram.
         rate_limits["rate_limit"]: Vec<RateLimit>, distinct 16, like {
             requests = 100, burst = 200
         };
@@ -159,15 +166,26 @@ choices! {
         /// Like "tcp", but weir first reads the startup message, within timeouts.head. Its database
         /// and its user are keys. TLS begins as in PostgreSQL, and queries can be cancelled.
         Postgresql = "postgresql",
+        /// Datagrams are relayed unchanged to the group. Of the keys below, only these apply:
+        /// responses, shard, connections_max to rate_limit, and timeouts.idle.
+        Udp = "udp",
     }
 }
 
 impl Protocol {
-    /// Reports whether whole connections are routed, and their bytes relayed.
+    /// Reports whether whole connections or datagrams are routed, and their bytes relayed.
     #[inline]
     #[must_use]
     pub fn is_relayed(self) -> bool {
         self != Protocol::Http
+    }
+
+    /// Reports whether clients send datagrams. Such a listener has its ports apart from those of
+    /// TCP.
+    #[inline]
+    #[must_use]
+    pub fn is_udp(self) -> bool {
+        self == Protocol::Udp
     }
 
     /// Reports whether weir reads the first message of each connection.
@@ -224,7 +242,9 @@ section! {
         /// Longest pause between two requests. It should be longer than the idle timeout of a load
         /// balancer in front, which is often 60 s: otherwise weir may close a connection just when
         /// the next request arrives. On a tcp listener: longest silence in both directions; the
-        /// default there is "1h", and with "none" only tcp_keepalive ends a silent connection.
+        /// default there is "1h", and with "none" only tcp_keepalive ends a silent connection. On a
+        /// udp listener: longest silence of a flow, "60s" by default; with responses = 1, the time
+        /// after which a response counts as missing, "1s" by default.
         idle: Option<Timeout> = Some(IDLE.into());
         tcp_keepalive: TcpKeepalive;
     }
@@ -369,7 +389,13 @@ fn check(listener: &mut ListenerConfig, keys: &Value<'_>, reader: &mut Reader<'_
     tls::complete(listener);
     http3::check(listener, keys, reader);
     warn_of_port(listener, keys, reader);
-    check_idle(listener, keys, reader);
+    if listener.protocol.is_udp() {
+        udp::check(listener, keys, reader);
+    } else {
+        let fix = "remove it, or write protocol = \"udp\"";
+        listener.reject("responses", keys, "applies only to UDP", fix, reader);
+        check_idle(listener, keys, reader);
+    }
 }
 
 /// Gives a tcp listener its default of `timeouts.idle`, and checks the use of "none".

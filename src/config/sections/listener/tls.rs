@@ -70,7 +70,7 @@ pub(super) fn complete(listener: &mut ListenerConfig) {
         tls.alpn = match listener.protocol {
             Protocol::Http => vec!["h2".into(), "http/1.1".into()],
             Protocol::Postgresql => vec!["postgresql".into()],
-            Protocol::Mqtt | Protocol::Tcp => Vec::new(),
+            Protocol::Mqtt | Protocol::Tcp | Protocol::Udp => Vec::new(),
         };
     }
 }

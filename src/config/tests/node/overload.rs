@@ -69,7 +69,10 @@ fn addresses_that_connections_come_from_are_read_and_rejected() {
     let written: Vec<String> = config.groups[0]
         .source
         .iter()
-        .map(ToString::to_string)
+        .map(|source| match source {
+            GroupSource::Local(network) => network.to_string(),
+            GroupSource::Client => unreachable!(),
+        })
         .collect();
     assert_eq!(written, ["127.0.0.2", "10.0.0.0/28", "fd00::1/112"]);
     for (source, words) in [

@@ -418,6 +418,7 @@ fn listener_traffic(
 ) -> ListenerTraffic {
     let first = &addresses[0];
     let protocol = match (first.fallback.relay_to, &first.tls) {
+        (Some(_), _) if first.config.protocol.is_udp() => "udp",
         (Some(_), _) => "tcp",
         (None, Some(_)) => "https",
         (None, None) => "http",

@@ -619,6 +619,7 @@ impl From<PlanError> for ChangeError {
                 listeners: errors.into_iter().map(|error| error.listener).collect(),
                 why,
             },
+            PlanError::Privilege(_) => ChangeError::Machine(why),
             PlanError::Publish(_) => ChangeError::Stuck(why),
         }
     }

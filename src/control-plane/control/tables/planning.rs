@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::{Arc, Weak};
@@ -34,6 +34,7 @@ use weir_planner::registry::Registry;
 use weir_runtime::cpu::yield_cpu::yield_to_workers;
 use weir_runtime::net;
 use weir_runtime::process::user;
+use weir_runtime::udp::is_udp;
 
 use crate::cluster::ClusterHandle;
 use crate::quic_ports::QuicPorts;
@@ -57,6 +58,8 @@ const REPLACED_BYTES_MAX: usize = 256 << 20;
 pub(crate) enum PlanError {
     /// Addresses that cannot be listened on.
     Listen(Vec<ListenError>),
+    /// A group that connects from the addresses of clients, which this process may not.
+    Privilege(Arc<str>),
     /// Workers that cannot take a table.
     Publish(PublishError),
 }
@@ -74,6 +77,12 @@ impl fmt::Display for PlanError {
                 }
                 Ok(())
             }
+            PlanError::Privilege(group) => write!(
+                f,
+                "group \"{group}\" has source = \"client\", which needs CAP_NET_RAW; add the \
+                 drop-in client-source.conf to the systemd unit and restart weir, or start it \
+                 again as root (`sudo weir run --takeover` loses no connection)"
+            ),
             PlanError::Publish(error) => write!(f, "{error}"),
         }
     }
@@ -154,6 +163,9 @@ pub(crate) struct TablePlanner {
     pub(crate) quic: QuicPorts,
     /// False once this process accepts no new connections.
     listens: bool,
+    /// True if the workers have the privilege for `source = "client"`. The control thread gives it
+    /// up after the start.
+    may_connect_as_client: bool,
 }
 
 impl TablePlanner {
@@ -182,6 +194,7 @@ impl TablePlanner {
             sockets: Vec::new(),
             quic: QuicPorts::default(),
             listens: true,
+            may_connect_as_client: net::may_connect_as_client(),
         }
     }
 
@@ -276,6 +289,14 @@ impl TablePlanner {
         publisher: &Publisher,
     ) -> Result<PreparedTable, PlanError> {
         publisher.check_room().map_err(PlanError::Publish)?;
+        if !self.may_connect_as_client
+            && let Some(group) = config
+                .groups
+                .iter()
+                .find(|group| group.connects_as_client())
+        {
+            return Err(PlanError::Privilege(Arc::clone(&group.name)));
+        }
         self.release(publisher);
         let mut registry = self.registry.clone();
         let machine = self.machine.recent();
@@ -308,16 +329,10 @@ impl TablePlanner {
                 handed.entry(address.clone()).or_default().extend(socket);
             }
         }
-        let own_ports = self
-            .sockets
-            .iter()
-            .filter(|(_, fd)| fd.strong_count() > 0)
-            .map(|(address, _)| address)
-            .chain(handed.keys())
-            .filter_map(Address::socket_addr)
-            .map(|address| address.port())
-            .collect();
-        let (mut sockets, files) = open_all(&table, open, publisher.workers(), handed, &own_ports)?;
+        for wanted in &mut open {
+            wanted.share_port |= self.has_port(wanted, &table, &handed);
+        }
+        let (mut sockets, files) = open_all(&table, open, publisher.workers(), handed)?;
         let quic = self.listens.then(|| self.quic.open(&table, &mut sockets));
         Ok(PreparedTable {
             quic: quic.transpose().map_err(PlanError::Listen)?,
@@ -328,6 +343,28 @@ impl TablePlanner {
             rejected,
             guarded,
         })
+    }
+
+    /// Reports whether weir itself has the port of a new listener open, which the listener may then
+    /// share: one that moves from an address to a wildcard overlaps with its previous sockets until
+    /// the table is published.
+    fn has_port(
+        &self,
+        wanted: &OpenListener,
+        table: &Table,
+        handed: &BTreeMap<Address, Vec<OwnedFd>>,
+    ) -> bool {
+        let is_same_port = |address: &Address| {
+            let address = address.socket_addr();
+            address.is_some_and(|address| address.port() == wanted.address.port())
+        };
+        let open = self.sockets.iter().filter(|(at, _)| is_same_port(at));
+        let handed = handed.iter().filter(|(at, _)| is_same_port(at));
+        open.filter_map(|(_, fd)| fd.upgrade())
+            .any(|fd| fits(&fd, wanted, table))
+            || handed
+                .flat_map(|(_, fds)| fds)
+                .any(|fd| fits(fd, wanted, table))
     }
 
     /// Frees the slots of objects that left the configuration long ago and that no worker uses.
@@ -515,28 +552,38 @@ fn reject_paths(
     }
 }
 
-/// Opens the sockets of each worker, or returns every error. Uses sockets that were handed over. A
-/// listener may share the ports that weir itself has open: one that moves from an address to a
-/// wildcard overlaps with its previous sockets until the table is published.
+/// Reports whether a socket is of the listener's kind. TCP and UDP can have the same address.
+fn fits(socket: &OwnedFd, wanted: &OpenListener, table: &Table) -> bool {
+    let listener = table.listener(wanted.slot);
+    listener.is_some_and(|listener| listener.config.protocol.is_udp()) == is_udp(socket.as_fd())
+}
+
+/// Opens the sockets of each worker, or returns every error. Uses sockets that were handed over.
 fn open_all(
     table: &Table,
     open: Vec<OpenListener>,
     workers: usize,
     mut handed: BTreeMap<Address, Vec<OwnedFd>>,
-    own_ports: &HashSet<u16>,
 ) -> Result<(Vec<Vec<ListenSocket>>, Vec<ReplacementFile>), PlanError> {
     let mut by_worker: Vec<_> = (0..workers)
         .map(|_| Vec::with_capacity(open.len()))
         .collect();
     let mut files = Vec::new();
     let mut errors = Vec::new();
-    for mut wanted in open {
+    for wanted in open {
         let listener = table.listener(wanted.slot).map(|listener| &listener.config);
         let name = listener.map_or("", |listener| &listener.name);
         let has_others = listener.is_some_and(|listener| listener.addresses.len() > 1);
-        wanted.share_port |= own_ports.contains(&wanted.address.port());
-        let handed = handed.remove(&wanted.address).unwrap_or_default();
-        match listen::open(wanted, name, workers, handed) {
+        let handed = handed.entry(wanted.address.clone()).or_default();
+        let handed = handed
+            .extract_if(.., |fd| fits(fd, &wanted, table))
+            .collect();
+        let opened = if listener.is_some_and(|listener| listener.protocol.is_udp()) {
+            listen::open_udp(wanted, name, workers, handed).map(|sockets| (sockets, None))
+        } else {
+            listen::open(wanted, name, workers, handed)
+        };
+        match opened {
             Ok((sockets, file)) => {
                 files.extend(file);
                 for (position, socket) in sockets.into_iter().enumerate() {

@@ -102,8 +102,8 @@ impl TrackedTable {
                 continue;
             };
             let old = previous.get(&compiled.slot()).map(Box::as_ref);
-            let speaks_http = self.http_uses.speaks_http(compiled.slot());
-            let group = TrackedGroup::new(compiled, old, speaks_http, salt, count, now);
+            let protocol = self.http_uses.protocol(compiled.slot());
+            let group = TrackedGroup::new(compiled, old, protocol, salt, count, now);
             let has_same_rules = old.is_some_and(|old| group.has_same_rules(old));
             self.groups.insert(compiled.slot(), Box::new(group));
             self.agenda.changing_groups.insert(compiled.slot());

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::tracker::first_checks::FirstChecks;
 pub use crate::tracker::group_breaker::GroupBreaker;
+use crate::tracker::http_uses::SpokenProtocol;
 use crate::tracker::transition_log::TransitionLog;
 
 /// Minimum time between two checks of this node that have default settings. A TCP check takes some
@@ -73,18 +74,20 @@ impl TrackedGroup {
     pub(crate) fn new(
         compiled: &Arc<Group>,
         old: Option<&TrackedGroup>,
-        speaks_http: bool,
+        protocol: SpokenProtocol,
         salt: u64,
         backends: usize,
         now: Moment,
     ) -> TrackedGroup {
         let check = &*compiled.config().check;
         let weight_interval = compiled.config().dynamic_weights;
-        let checks_on_demand = check.kind == CheckKind::Auto && !speaks_http;
+        let is_default = check.kind == CheckKind::Auto;
+        let checks_on_demand = is_default && protocol == SpokenProtocol::Unknown;
+        let is_off = check.kind == CheckKind::None || is_default && protocol == SpokenProtocol::Udp;
         let mut group = TrackedGroup {
             compiled: Arc::clone(compiled),
             first_checks: old.map(|old| old.first_checks).unwrap_or_default(),
-            check_hash: (check.kind != CheckKind::None).then(|| hash_check(check)),
+            check_hash: (!is_off).then(|| hash_check(check)),
             checks_on_demand,
             salt,
             pace: check_interval(check),
@@ -174,6 +177,7 @@ impl TrackedGroup {
     /// Reports whether the backends are treated as they were with the settings `before`.
     pub(crate) fn has_same_rules(&self, before: &TrackedGroup) -> bool {
         self.check() == before.check()
+            && self.check_hash == before.check_hash
             && self.agent() == before.agent()
             && self.compiled.is_failover() == before.compiled.is_failover()
             && self.compiled.adaptive() == before.compiled.adaptive()

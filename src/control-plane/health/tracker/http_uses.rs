@@ -4,6 +4,8 @@
 //! MySQL blocks a host after 100 in a row. So if a table has a tcp listener, default checks leave
 //! all groups alone that no HTTP request can reach. That includes groups that nothing uses yet,
 //! because a standby database must not have blocked weir by the time it is needed.
+//!
+//! The backends of a udp listener need not accept connections at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,6 +19,14 @@ use weir_config::ObjectList;
 
 static NO_SITES: ObjectList<Site> = ObjectList::new();
 
+/// What is known of the protocol of a group.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SpokenProtocol {
+    Http,
+    Udp,
+    Unknown,
+}
+
 /// The number of routes on http listeners that refer to each group and shard rule. The counts
 /// follow the sites that change, so that a change does not read all sites.
 #[derive(Default)]
@@ -28,15 +38,15 @@ pub(crate) struct HttpUses {
     /// The targets of shard rules, which take long to collect from a large map.
     targets: BTreeMap<ShardIndex, (Arc<ShardRule>, BTreeSet<ShardTarget>)>,
     /// The groups that are not known to speak HTTP.
-    others: BTreeSet<GroupSlot>,
+    others: BTreeMap<GroupSlot, SpokenProtocol>,
 }
 
 impl HttpUses {
-    pub(crate) fn speaks_http(&self, group: GroupSlot) -> bool {
-        !self.others.contains(&group)
+    pub(crate) fn protocol(&self, group: GroupSlot) -> SpokenProtocol {
+        *self.others.get(&group).unwrap_or(&SpokenProtocol::Http)
     }
 
-    /// Moves on from the table `before`. Returns the groups for which `speaks_http` has changed.
+    /// Moves on from the table `before`. Returns the groups whose `protocol` has changed.
     pub(crate) fn follow(&mut self, before: Option<&Table>, table: &Table) -> BTreeSet<GroupSlot> {
         let slots = before.map_or(0, |before| before.listeners.len());
         for slot in 0..slots.max(table.listeners.len()) {
@@ -58,22 +68,36 @@ impl HttpUses {
             current.is_some_and(|current| Arc::ptr_eq(current, rule))
         });
         let others = self.other_groups(table);
-        let changed = &others ^ &self.others;
+        let changed = others
+            .keys()
+            .chain(self.others.keys())
+            .filter(|slot| others.get(*slot) != self.others.get(*slot))
+            .copied()
+            .collect();
         self.others = others;
         changed
     }
 
     /// Returns the groups that no HTTP request can reach; none if there is no tcp listener.
-    fn other_groups(&mut self, table: &Table) -> BTreeSet<GroupSlot> {
+    fn other_groups(&mut self, table: &Table) -> BTreeMap<GroupSlot, SpokenProtocol> {
         let mut listeners = table.listeners.iter().flatten();
         if listeners.all(|listener| listener.config.protocol == Protocol::Http) {
-            return BTreeSet::new();
+            return BTreeMap::new();
         }
         let mut counts = self.groups.clone();
         counts.resize(table.groups.end(), 0);
-        for index in self.groups_behind_shards(table) {
+        let shards = (0..).map(ShardIndex).zip(&self.shards);
+        let used = shards.filter(|(_, count)| **count > 0);
+        let used = used.map(|(index, _)| ShardTarget::Rule(index)).collect();
+        for index in self.groups_behind(used, table) {
             counts[index.index()] += 1;
         }
+        let listeners = table.listeners.iter().flatten();
+        let used = listeners
+            .filter(|listener| listener.config.protocol.is_udp())
+            .filter_map(|listener| target(listener.fallback.relay_to?));
+        let with_udp = self.groups_behind(used.collect(), table).into_iter();
+        let with_udp: BTreeSet<&str> = with_udp.map(|index| table.group(index).name()).collect();
         // Subsets come last, and have the name of their group.
         let used_in_part: BTreeSet<&str> = (0..counts.len())
             .rev()
@@ -86,28 +110,29 @@ impl HttpUses {
             .filter(|at| counts[*at] == 0)
             .filter_map(|at| table.groups.get(at))
             .filter(|group| group.required().is_empty() && !used_in_part.contains(group.name()))
-            .map(|group| group.slot())
+            .map(|group| {
+                if with_udp.contains(group.name()) {
+                    (group.slot(), SpokenProtocol::Udp)
+                } else {
+                    (group.slot(), SpokenProtocol::Unknown)
+                }
+            })
             .collect()
     }
 
-    fn groups_behind_shards(&mut self, table: &Table) -> Vec<GroupIndex> {
-        let counts = (0..).map(ShardIndex).zip(&self.shards);
-        let used = counts.filter(|(_, count)| **count > 0);
-        let mut pending: Vec<ShardIndex> = used.map(|(index, _)| index).collect();
+    fn groups_behind(&mut self, mut pending: Vec<ShardTarget>, table: &Table) -> Vec<GroupIndex> {
         let mut seen = BTreeSet::new();
         let mut groups = Vec::new();
-        while let Some(index) = pending.pop() {
-            if !seen.insert(index) {
-                continue;
-            }
-            let rule = &table.shards[index.index()];
-            let entry = self.targets.entry(index);
-            let (_, targets) = entry.or_insert_with(|| (Arc::clone(rule), rule.targets()));
-            for target in targets.iter() {
-                match *target {
-                    ShardTarget::Group(group) => groups.push(group),
-                    ShardTarget::Rule(next) => pending.push(next),
+        while let Some(target) = pending.pop() {
+            match target {
+                ShardTarget::Group(group) => groups.push(group),
+                ShardTarget::Rule(index) if seen.insert(index) => {
+                    let rule = &table.shards[index.index()];
+                    let entry = self.targets.entry(index);
+                    let (_, targets) = entry.or_insert_with(|| (Arc::clone(rule), rule.targets()));
+                    pending.extend(targets.iter());
                 }
+                ShardTarget::Rule(_) => {}
             }
         }
         groups
@@ -130,19 +155,22 @@ fn http_sites(table: &Table, slot: usize) -> &ObjectList<Site> {
     }
 }
 
+fn target(destination: Destination) -> Option<ShardTarget> {
+    match destination {
+        Destination::Group(group) => Some(ShardTarget::Group(group)),
+        Destination::Shard(rule) => Some(ShardTarget::Rule(rule)),
+        Destination::Local => None,
+    }
+}
+
 fn site_targets(site: &Site) -> impl Iterator<Item = ShardTarget> {
     site.routes.iter().flat_map(|route| {
-        let destination = match route.destination {
-            Some(Destination::Group(group)) => Some(ShardTarget::Group(group)),
-            Some(Destination::Shard(rule)) => Some(ShardTarget::Rule(rule)),
-            Some(Destination::Local) | None => None,
-        };
         let login = route.authentication.as_ref();
         let mirrors = route.mirrors.iter();
         mirrors
             .map(|mirror| mirror.group)
             .chain(login.and_then(|login| login.service_group()))
             .map(ShardTarget::Group)
-            .chain(destination)
+            .chain(route.destination.and_then(target))
     })
 }

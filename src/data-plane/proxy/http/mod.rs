@@ -848,6 +848,7 @@ impl Http {
             Role::Relay(_)
             | Role::Http2(_)
             | Role::Cancel(_)
+            | Role::Udp
             | Role::ProxyHeader(_)
             | Role::Quic(_) => None,
         }

@@ -605,11 +605,12 @@ fn find_successor(removed: &Address, table: &Table) -> Option<ListenerSlot> {
         .filter(|removed| removed.port() != 0)?;
     let mut listeners = table.listeners.iter().flatten();
     let successor = listeners.find(|listener| {
-        listener.address.socket_addr().is_some_and(|address| {
-            address.ip().is_unspecified()
-                && address.is_ipv4() == removed.is_ipv4()
-                && address.port() == removed.port()
-        })
+        !listener.config.protocol.is_udp()
+            && listener.address.socket_addr().is_some_and(|address| {
+                address.ip().is_unspecified()
+                    && address.is_ipv4() == removed.is_ipv4()
+                    && address.port() == removed.port()
+            })
     });
     successor.map(|listener| listener.slot)
 }

@@ -233,6 +233,16 @@ impl Pressure {
         self.memory_level(&table)
     }
 
+    /// Measures the resources now, and returns this worker's part of the sockets of `bytes` each
+    /// that fit before the first action begins.
+    pub(crate) fn spare_sockets(&mut self, tick: u64, conns: usize, bytes: u64) -> usize {
+        self.measure(tick, conns);
+        self.table.as_ref().map_or(0, |table| {
+            let spare = self.reading.spare_sockets(&table.overload, bytes);
+            usize::try_from(spare).unwrap_or(usize::MAX) / count_workers(table).max(1)
+        })
+    }
+
     /// Returns the level of memory at the last check, if it has a limit.
     pub(crate) fn memory_level(&self, table: &Table) -> Option<MemoryLevel> {
         MemoryLevel::new(&self.reading, &table.overload, count_workers(table))
@@ -445,10 +455,13 @@ fn count_workers(table: &Table) -> usize {
     first.map_or(1, |listener| listener.stats.workers())
 }
 
-/// Returns the number of client connections of all workers.
+/// Returns the number of client connections of all workers. Flows do not count, or forged datagrams
+/// could shed connections.
 fn count_connections(table: &Table) -> u64 {
     let listeners = table.listeners.iter().flatten();
-    let each = listeners.flat_map(|listener| listener.stats.iter());
+    let each = listeners
+        .filter(|listener| !listener.config.protocol.is_udp())
+        .flat_map(|listener| listener.stats.iter());
     each.map(|stats| u64::from(stats.connections_open.read()))
         .sum()
 }

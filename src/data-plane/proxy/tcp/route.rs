@@ -393,6 +393,7 @@ impl Relay {
     ) -> Result<Key, Fault> {
         let placement = &mut self.placement;
         placement.expect_long();
+        placement.offer_client(|| Some(cx.conns.address(self.client)?.ip()));
         let chosen = cx
             .upstreams
             .choose_backend(&cx.conns, placement, false, None)?;

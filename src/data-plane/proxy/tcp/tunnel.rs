@@ -86,6 +86,7 @@ pub(crate) fn open_tunnel<D: Driver>(
             Role::Http2(_)
             | Role::Client(_)
             | Role::Cancel(_)
+            | Role::Udp
             | Role::Relay(_)
             | Role::ProxyHeader(_)
             | Role::Quic(_) => None,

@@ -179,7 +179,7 @@ impl<'r> RelayedClient<'r> {
     /// Reports whether a listener is the client's, with a new name or a new address at most.
     fn is_own(&self, listener: &Listener) -> bool {
         listener.config.name == self.listener.config.name
-            || listener.address == self.listener.address
+            || listener.address == self.listener.address && !listener.config.protocol.is_udp()
     }
 
     fn is_accepted_at<D: Driver>(

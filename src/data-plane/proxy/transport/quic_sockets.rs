@@ -292,6 +292,23 @@ impl QuicSocket {
 }
 
 impl<D: Driver> Connections<D> {
+    /// Adds a descriptor that is only waited for, with [`Self::watch`].
+    pub(crate) fn add_watched(&mut self, fd: OwnedFd, role: Role) -> Key {
+        self.conns
+            .insert_with(|_| Conn::new(Transport::Socket(fd), role))
+    }
+
+    /// Waits once until a descriptor of [`Self::add_watched`] is readable.
+    pub(crate) fn watch(&mut self, key: Key) {
+        if let Some(fd) = self
+            .conns
+            .find(key)
+            .and_then(|conn| conn.transport.socket())
+        {
+            self.driver.poll(key, fd.as_raw_fd(), Readiness::Readable);
+        }
+    }
+
     /// Begins to serve a socket for this listener.
     pub(crate) fn open_quic_socket(
         &mut self,

@@ -30,6 +30,8 @@ pub(crate) enum Role {
     Quic(QuicRole),
     /// One side of a plain byte relay: a TCP listener, or an upgraded connection.
     Relay(RelaySide),
+    /// The set of all sockets of udp listeners and their flows.
+    Udp,
     /// HTTP/1.1 to a backend, in use or pooled.
     Upstream(Upstream),
 }
@@ -80,7 +82,7 @@ impl Role {
             Role::Client(client) => client.stash.held_bytes(),
             Role::ProxyHeader(header) => header.held_bytes(),
             Role::Upstream(upstream) => upstream.stash.held_bytes(),
-            Role::Cancel(_) | Role::Quic(_) | Role::Relay(_) => 0,
+            Role::Cancel(_) | Role::Udp | Role::Quic(_) | Role::Relay(_) => 0,
         }
     }
 
@@ -90,7 +92,7 @@ impl Role {
             Role::Http2(session) => session.discard_input(),
             Role::Client(client) => drop(client.stash.take()),
             Role::ProxyHeader(header) => header.discard_input(),
-            Role::Cancel(_) | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => {}
+            Role::Cancel(_) | Role::Udp | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => {}
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Connections to backends: their state, and how they are opened. The source addresses of a group
 //! are used in turn.
 
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd as _, OwnedFd};
 
 use rustix::io::Errno;
 use weir_balance::backends::source_addresses::SourceAddresses;
 use weir_balance::table::{Backend, Group, ProxyProtocol};
 use weir_base::address::{Address, UNIX_CLIENT};
+use weir_base::cold::unlikely;
 use weir_base::fault::Fault;
 use weir_base::id::BackendSlot;
 use weir_base::slab::Key;
@@ -15,7 +17,7 @@ use weir_config::TcpKeepalive;
 use weir_http::proxy_protocol::{
     Endpoints, ProxyVersion, TerminatedTls, add_tls_extensions, write_proxy_header,
 };
-use weir_runtime::driver::SystemCalls;
+use weir_runtime::driver::{SystemCalls, UNUSABLE_CLIENT};
 use weir_tls::{ClientHandshake, PeerError};
 
 use crate::transport::ExchangeId;
@@ -153,7 +155,8 @@ impl FailedAttempt {
 /// no connection is opened, even if the group has more addresses.
 const SOURCES_TRIED_MAX: u32 = 16;
 
-/// Starts a connection to `backend`; `turn` selects the next source address of its group.
+/// Starts a connection to `backend`; `turn` selects the next source address of its group,
+/// unless that connects from the address of the `client`.
 ///
 /// # Errors
 /// As [`SystemCalls::connect`]; `ADDRNOTAVAIL` when none of the addresses has a free port.
@@ -161,14 +164,23 @@ pub(super) fn connect(
     calls: &impl SystemCalls,
     backend: &Backend,
     group: &Group,
+    client: Option<&IpAddr>,
     turn: &mut u32,
 ) -> Result<OwnedFd, Errno> {
-    let socket = connect_from(calls, backend, &group.transport().connection.sources, turn)?;
+    let settings = &group.transport().connection;
+    let socket = match (&backend.address, unlikely(settings.connects_as_client)) {
+        (Address::Ip(address), true) => calls.connect_as(address, *client.ok_or(UNUSABLE_CLIENT)?),
+        (Address::Ip(address), false) => connect_from(address, &settings.sources, turn, |source| {
+            calls.connect(address, source)
+        }),
+        (Address::Unix(_), true) => Err(UNUSABLE_CLIENT),
+        (Address::Unix(path), false) => calls.connect_unix(path),
+    }?;
     let TcpKeepalive {
         idle,
         interval,
         count,
-    } = group.transport().connection.keepalive;
+    } = settings.keepalive;
     if idle.is_some() {
         // The connection also works without keepalive probes.
         let _ = calls.keep_alive(socket.as_fd(), idle, interval, count);
@@ -176,27 +188,24 @@ pub(super) fn connect(
     Ok(socket)
 }
 
-fn connect_from(
-    calls: &impl SystemCalls,
-    backend: &Backend,
+/// Calls `connect` with the next source address that has a free port.
+pub(super) fn connect_from<T>(
+    address: &SocketAddr,
     sources: &SourceAddresses,
     turn: &mut u32,
-) -> Result<OwnedFd, Errno> {
-    let address = match &backend.address {
-        Address::Ip(address) => address,
-        Address::Unix(path) => return calls.connect_unix(path),
-    };
+    mut connect: impl FnMut(Option<IpAddr>) -> Result<T, Errno>,
+) -> Result<T, Errno> {
     let is_v4 = address.is_ipv4();
     for _ in 0..sources.count(is_v4).min(SOURCES_TRIED_MAX) {
         let source = sources.at(is_v4, *turn);
         *turn = turn.wrapping_add(1);
-        match calls.connect(address, source) {
+        match connect(source) {
             Err(Errno::ADDRNOTAVAIL) => {}
             outcome => return outcome,
         }
     }
     match sources.count(is_v4) {
-        0 => calls.connect(address, None),
+        0 => connect(None),
         _ => Err(Errno::ADDRNOTAVAIL),
     }
 }

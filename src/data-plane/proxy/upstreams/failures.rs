@@ -12,11 +12,12 @@ use weir_balance::table::Group;
 use weir_base::address::{UNIX, UNIX_CLIENT};
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, ListenerSlot};
+use weir_runtime::driver::UNUSABLE_CLIENT;
 use weir_tls::PeerError;
 
 use super::placement::Placement;
 use crate::transport::streams::{NOT_HTTP2, REFUSED, VIOLATION};
-use crate::transport::tls;
+use crate::transport::{is_local_resource_error, tls};
 
 /// Maximum number of entries between two reports. Further kinds of failures are only in the
 /// metrics.
@@ -30,6 +31,18 @@ pub(crate) const NO_RESPONSE: FailureReason = FailureReason::unresponsive("no re
 pub(crate) const NO_HTTP1: FailureReason = FailureReason::specific(
     "it did not respond to a WebSocket over HTTP/1.1",
     "enable HTTP/1.1 beside HTTP/2 at the backend",
+);
+
+const NO_ROUTE_BACK: FailureReason = FailureReason::specific(
+    "no reply in time to the address of the client (source = \"client\")",
+    "the backend must route its replies to clients through this node, and this node must deliver \
+     them to weir; checks use weir's own address, so they pass without that",
+);
+
+const UNUSABLE_ADDRESS: FailureReason = FailureReason::specific(
+    "the address of the client cannot reach the backend (source = \"client\")",
+    "clients and backends need the same address family, and a client on the loopback interface or \
+     a unix socket has no address for another machine",
 );
 
 /// Failed requests since the last report.
@@ -46,6 +59,12 @@ impl FailureCounts {
         fault: Fault,
         reason: FailureReason,
     ) {
+        let is_silent = fault == Fault::ConnectTimeout || reason == NO_RESPONSE;
+        let reason = if is_silent && group.transport().connection.connects_as_client {
+            NO_ROUTE_BACK
+        } else {
+            reason
+        };
         let backend = backend.map(|index| group.backends()[index.index()].slot);
         self.count(FailedRequests {
             place: FailurePlace::Group(group.slot(), backend),
@@ -54,6 +73,24 @@ impl FailureCounts {
             count: 1,
             example: Box::default(),
         });
+    }
+
+    /// Counts a client from whose address a backend cannot be reached.
+    ///
+    /// # Errors
+    /// Unless the group has backends of both address families, so that another one may do.
+    pub(super) fn add_unusable_client(&mut self, group: &Group) -> Result<(), Fault> {
+        let addresses = group
+            .backends()
+            .iter()
+            .filter_map(|backend| backend.address.socket_addr());
+        if addresses.clone().any(|address| address.is_ipv4())
+            && addresses.clone().any(|address| address.is_ipv6())
+        {
+            return Ok(());
+        }
+        self.add(group, None, Fault::NoRoute, UNUSABLE_ADDRESS);
+        Err(Fault::NoRoute)
     }
 
     /// Counts a client that a listener has rejected; `request` shows what the client wanted, in
@@ -148,6 +185,12 @@ impl FailureCounts {
     pub(crate) fn take(&mut self) -> Vec<FailedRequests> {
         std::mem::take(&mut self.0)
     }
+}
+
+/// Whether a connect that failed says something about the backend. A unix socket whose queue is
+/// full does not: any client can fill it for a moment.
+pub(super) fn is_backend_error(error: Errno) -> bool {
+    !is_local_resource_error(error) && !matches!(error, Errno::AGAIN | UNUSABLE_CLIENT)
 }
 
 /// Whether a fault shows that a backend has failed.

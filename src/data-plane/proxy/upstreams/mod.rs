@@ -13,6 +13,7 @@
 mod connect;
 pub(super) mod current_table;
 pub(super) mod failures;
+pub(super) mod flows;
 mod held_text;
 mod http2;
 mod new_table;
@@ -27,6 +28,7 @@ pub(crate) mod wait_end;
 pub(crate) mod wait_total;
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
@@ -47,17 +49,17 @@ use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::time::ticks::ticks;
 use weir_http::is_whole_response;
-use weir_runtime::driver::Driver;
+use weir_runtime::driver::{Driver, UNUSABLE_CLIENT};
 use weir_telemetry::stats::BackendStats;
 use weir_tls::VerifiedName;
 
-use self::failures::{FailureCounts, classify_error};
+use self::failures::{FailureCounts, classify_error, is_backend_error};
 use self::placement::{BackendSearch, Placement};
 use self::reserved::Reservation;
 use self::shared_pool::{SharedConnection, SharedPool};
 use crate::transport::clock::LoopTime;
 use crate::transport::pooling::{ConnectionNeeds, hold};
-use crate::transport::{Connections, Next, Role, Roles, is_local_resource_error, is_refusal};
+use crate::transport::{Connections, Next, Role, Roles, is_refusal};
 use connect::connect;
 pub(super) use connect::{FailedAttempt, Upstream, header_for, write_header};
 pub(super) use new_table::{apply_table, close_outdated};
@@ -104,12 +106,6 @@ pub(super) struct Upstreams {
     /// The requests whose clients have left, by the connections on which they may yet get a
     /// response.
     abandoned: HashMap<Key, AbandonedWork>,
-}
-
-/// Whether a connect that failed says something about the backend. A unix socket whose queue is
-/// full does not: any client can fill it for a moment.
-fn is_backend_error(error: Errno) -> bool {
-    !is_local_resource_error(error) && error != Errno::AGAIN
 }
 
 impl Upstreams {
@@ -178,6 +174,7 @@ impl Upstreams {
             affinity,
             text,
             needs,
+            client,
             has_long_head,
             retries_max,
         } = placement.search().ok_or(Fault::NoRoute)?;
@@ -214,7 +211,7 @@ impl Upstreams {
             } else {
                 self.take_idle(conns, group, &mut attempt, host)?
             };
-            match self.start(conns, attempts, group, &attempt, idle) {
+            match self.start(conns, attempts, group, &attempt, idle, client) {
                 Ok(connection) => return Ok((attempt, connection)),
                 Err(error) => {
                     if is_backend_error(error) {
@@ -260,7 +257,7 @@ impl Upstreams {
         } else {
             self.take_idle(conns, group, &mut attempt, host).ok()?
         };
-        match self.start(conns, search.attempts, group, &attempt, idle) {
+        match self.start(conns, search.attempts, group, &attempt, idle, None) {
             Ok(connection) => Some((attempt, connection)),
             Err(error) => {
                 let _ = self.not_started(group, attempt, error, conns.clock.now);
@@ -334,16 +331,19 @@ impl Upstreams {
         group: &Group,
         attempt: &Attempt,
         idle: Option<AttemptConnection>,
+        client: Option<&IpAddr>,
     ) -> Result<AttemptConnection, Errno> {
         let backend = &group.backends()[attempt.backend.index()];
         let local = &mut self.groups[group.slot().index()];
+        let turn = &mut local.source_turn;
         let connection = match idle {
             Some(connection) => {
                 backend.stats.for_worker(self.worker).reuses.inc();
                 Ok(connection)
             }
-            None => connect(&conns.driver, backend, group, &mut local.source_turn)
-                .map(AttemptConnection::New),
+            None => {
+                connect(&conns.driver, backend, group, client, turn).map(AttemptConnection::New)
+            }
         };
         match connection {
             Err(error) if !is_backend_error(error) => attempts.skip(attempt.backend),
@@ -367,6 +367,9 @@ impl Upstreams {
         error: Errno,
         now: LoopTime,
     ) -> Result<(), Fault> {
+        if error == UNUSABLE_CLIENT {
+            return self.failures.add_unusable_client(group);
+        }
         let backend = &group.backends()[attempt.backend.index()];
         tracing::debug!(%error, backend = %backend.id, "connect failed");
         backend.stats.for_worker(self.worker).connect_failures.inc();

@@ -83,6 +83,8 @@ struct RarePlacement {
     keys: Option<KeptKeys>,
     reservation: Option<Reservation>,
     stateful: Option<Box<StatefulKey>>,
+    /// The address to connect from, if its group has `source = "client"`.
+    client: Option<IpAddr>,
 }
 
 /// Where a request or a relayed connection goes: its group, and its attempts there.
@@ -109,6 +111,7 @@ pub(super) struct BackendSearch<'p> {
     pub(super) affinity: Affinity,
     pub(super) text: Option<&'p MarkedText>,
     pub(super) needs: Option<&'p ConnectionNeeds>,
+    pub(super) client: Option<&'p IpAddr>,
     pub(super) has_long_head: bool,
     pub(super) retries_max: u32,
 }
@@ -239,6 +242,15 @@ impl Placement {
 
     pub(crate) fn reserve(&mut self, reservation: Reservation) {
         self.rare.get_or_insert_default().reservation = Some(reservation);
+    }
+
+    /// Records the address of its client, if its group connects from that.
+    #[inline]
+    pub(crate) fn offer_client(&mut self, client: impl FnOnce() -> Option<IpAddr>) {
+        let group = self.group();
+        if unlikely(group.is_some_and(|group| group.transport().connection.connects_as_client)) {
+            self.rare.get_or_insert_default().client = client();
+        }
     }
 
     /// Returns its key, if a stateful rule has routed it.
@@ -465,6 +477,7 @@ impl Placement {
             affinity: self.affinity,
             text: rare.and_then(|rare| Some(rare.text.as_ref()?.text())),
             needs: rare.and_then(|rare| rare.needs.as_deref()),
+            client: rare.and_then(|rare| rare.client.as_ref()),
             has_long_head: rare.is_some_and(|rare| rare.has_long_head),
         })
     }

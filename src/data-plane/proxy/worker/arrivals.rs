@@ -169,6 +169,7 @@ impl<D: Driver> DataPlane<D> {
                 self.relays.accepted(cx, table, listener, arrival)
             }
             Protocol::Http => accept_client(cx, listener, arrival, admission),
+            Protocol::Udp => unreachable!("a udp listener has no socket that accepts"),
         }
     }
 

@@ -81,7 +81,7 @@ fn bytes_wanted<D: Driver>(plane: &mut DataPlane<D>, source: Key) -> Option<usiz
             exchange.client()
         }
         Role::Relay(_) => plane.relays.transfer_target(&plane.cx, source)?.0,
-        Role::Cancel(_) | Role::ProxyHeader(_) | Role::Quic(_) => return None,
+        Role::Cancel(_) | Role::Udp | Role::ProxyHeader(_) | Role::Quic(_) => return None,
     };
     Some(plane.cx.conns.room_for_batch(target))
 }

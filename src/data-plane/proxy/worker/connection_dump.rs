@@ -60,7 +60,7 @@ fn describe<D: Driver>(
             }
             session_state(session.stream_count())
         }
-        Role::Cancel(_) | Role::Quic(QuicRole::Socket(_)) => return None,
+        Role::Cancel(_) | Role::Udp | Role::Quic(QuicRole::Socket(_)) => return None,
         Role::Quic(QuicRole::Session(session)) => {
             info.listener = Some(session.listener());
             session_state(session.stream_count())

@@ -24,6 +24,7 @@ use crate::tcp::{RelayId, RelayStart, Relays, open_tunnel};
 use crate::transport::quic::QuicRole;
 use crate::transport::tls::{InputEnd, TlsFailure, TlsProgress, TlsSocket};
 use crate::transport::{ConnectionWalk, LostPeer, Next, OperationEnd, Role, TransferEnd};
+use crate::udp::UdpListeners;
 
 /// Time for handshakes in an iteration of the loop. It is checked only between two handshakes, so a
 /// slow one can exceed it.
@@ -42,6 +43,8 @@ pub(crate) struct DataPlane<D> {
     pub(crate) cx: WorkerContext<D>,
     pub(crate) http: Http,
     pub(crate) relays: Relays,
+    /// `None` until there is a udp listener.
+    pub(super) udp: Option<Box<UdpListeners>>,
     pub(super) inbox: Rc<ClientInbox>,
 }
 
@@ -51,6 +54,9 @@ impl<D: Driver> DataPlane<D> {
         let conns = &mut self.cx.conns;
         if unlikely(!conns.quic.keys().is_empty()) {
             most = conns.quic.time_to_next_task(conns.clock.instant(), most);
+        }
+        if unlikely(self.udp.as_ref()).is_some_and(|udp| udp.is_busy()) {
+            return Duration::ZERO;
         }
         most = self.http.time_to_next_task(conns.clock.now.micros, most);
         let upkeep = &self.cx.upstreams.upkeep;
@@ -204,6 +210,9 @@ impl<D: Driver> DataPlane<D> {
             }
         }
         http3::close_all(&mut self.cx);
+        if let Some(udp) = &mut self.udp {
+            udp.close_all(&mut self.cx);
+        }
         while batches::send_next(self) {}
         let conns = &mut self.cx.conns;
         conns
@@ -226,7 +235,7 @@ impl<D: Driver> DataPlane<D> {
             Some(Role::Http2(_) | Role::Quic(_)) => cx.close_client(key, None),
             Some(Role::ProxyHeader(_)) => proxy_header::close(cx, key, None),
             Some(&Role::Cancel(relay)) => self.cancel_ended(relay, key),
-            Some(Role::Upstream(_)) | None => {}
+            Some(Role::Udp | Role::Upstream(_)) | None => {}
         }
     }
 
@@ -314,7 +323,7 @@ impl<D: Driver> DataPlane<D> {
             }
             Some(Role::Relay(_)) => self.relays.bytes(cx, key, segment),
             Some(Role::ProxyHeader(_)) => self.proxy_header_bytes(key, segment),
-            Some(Role::Cancel(_) | Role::Quic(_)) | None => cx.conns.give_back(segment),
+            Some(Role::Cancel(_) | Role::Udp | Role::Quic(_)) | None => cx.conns.give_back(segment),
         }
     }
 
@@ -404,6 +413,7 @@ impl<D: Driver> DataPlane<D> {
                 Role::Http2(_)
                 | Role::Upstream(_)
                 | Role::Cancel(_)
+                | Role::Udp
                 | Role::ProxyHeader(_)
                 | Role::Quic(_),
             )
@@ -535,6 +545,7 @@ impl<D: Driver> DataPlane<D> {
                 Role::Client(_)
                 | Role::Http2(_)
                 | Role::Cancel(_)
+                | Role::Udp
                 | Role::ProxyHeader(_)
                 | Role::Quic(_),
             )
@@ -557,7 +568,7 @@ impl<D: Driver> DataPlane<D> {
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.cx, key, Some(Fault::ClientAborted));
             }
-            Some(Role::Quic(_)) | None => {}
+            Some(Role::Quic(_) | Role::Udp) | None => {}
         }
     }
 
@@ -578,7 +589,7 @@ impl<D: Driver> DataPlane<D> {
             Some(Role::ProxyHeader(_)) => {
                 proxy_header::close(&mut self.cx, key, Some(Fault::ClientAborted));
             }
-            Some(Role::Quic(_)) | None => {}
+            Some(Role::Quic(_) | Role::Udp) | None => {}
         }
     }
 
@@ -607,7 +618,7 @@ impl<D: Driver> DataPlane<D> {
             }
             Some(Role::Upstream(_)) => self.http.upstream_flushed(&mut self.cx, key),
             Some(Role::Relay(_)) => self.relays.flushed(&mut self.cx, key),
-            Some(Role::Cancel(_) | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
+            Some(Role::Cancel(_) | Role::Udp | Role::ProxyHeader(_) | Role::Quic(_)) | None => {}
         }
     }
 
@@ -621,6 +632,7 @@ impl<D: Driver> DataPlane<D> {
                 Role::Client(_)
                 | Role::Http2(_)
                 | Role::Cancel(_)
+                | Role::Udp
                 | Role::ProxyHeader(_)
                 | Role::Quic(_),
             )
@@ -653,14 +665,18 @@ impl<D: Driver> DataPlane<D> {
                     self.cx.close_client(key, None);
                 }
             }
-            None => {}
+            Some(Role::Udp) | None => {}
         }
     }
 
     /// Handles the end of a wait for readiness.
     fn ready(&mut self, key: Key, readiness: Readiness) {
-        if let Some(&Role::Quic(QuicRole::Socket(socket))) = self.cx.conns.role(key) {
-            return self.cx.conns.quic_socket_ready(socket, readiness);
+        match (self.cx.conns.role(key), &mut self.udp) {
+            (Some(&Role::Quic(QuicRole::Socket(socket))), _) => {
+                return self.cx.conns.quic_socket_ready(socket, readiness);
+            }
+            (Some(Role::Udp), Some(udp)) => return udp.note_readable(),
+            _ => {}
         }
         let next = self.cx.conns.ready(key, readiness);
         match (next, readiness) {
@@ -700,6 +716,7 @@ impl<D: Driver> DataPlane<D> {
                     Role::Http2(_)
                     | Role::Upstream(_)
                     | Role::Cancel(_)
+                    | Role::Udp
                     | Role::ProxyHeader(_)
                     | Role::Quic(_),
                 )
@@ -714,7 +731,9 @@ impl<D: Driver> DataPlane<D> {
         match self.cx.conns.role(source)? {
             Role::Relay(_) => self.relays.transfer_target(&self.cx, source),
             Role::Client(_) | Role::Upstream(_) => self.http.transfer_target(&self.cx, source),
-            Role::Http2(_) | Role::Cancel(_) | Role::ProxyHeader(_) | Role::Quic(_) => None,
+            Role::Http2(_) | Role::Cancel(_) | Role::Udp | Role::ProxyHeader(_) | Role::Quic(_) => {
+                None
+            }
         }
     }
 

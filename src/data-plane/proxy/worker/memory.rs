@@ -141,7 +141,12 @@ fn weigh<D: Driver>(
         }
         Role::Http2(session) if session.listener().is_some() => {}
         Role::ProxyHeader(_) => {}
-        Role::Cancel(_) | Role::Http2(_) | Role::Quic(_) | Role::Relay(_) | Role::Upstream(_) => {
+        Role::Cancel(_)
+        | Role::Udp
+        | Role::Http2(_)
+        | Role::Quic(_)
+        | Role::Relay(_)
+        | Role::Upstream(_) => {
             return None;
         }
     }

@@ -42,8 +42,8 @@ use self::reclaim::HolderSurvey;
 use self::resources::WorkerResources;
 use crate::WorkerSetup;
 use crate::listeners::pressure::HOUSEKEEPING_TICKS;
-use crate::upstreams;
 use crate::upstreams::placement::PinnedTable;
+use crate::{udp, upstreams};
 
 /// Longest sleep. A control message whose wake-up was lost is noticed after this time at the
 /// latest.
@@ -128,16 +128,20 @@ impl<D: Driver> Worker<D> {
         self.closing.apply_table(before, table, cx.conns.clock.now);
         self.leases.apply_table(before, table);
         upstreams::apply_table(&mut cx.upstreams, before, table, &mut cx.conns);
-        let (udp, sockets) = sockets
+        let (quic, sockets): (_, Vec<_>) = sockets
             .into_iter()
             .partition(|socket| socket.quic.is_some());
+        let (datagrams, sockets) = sockets
+            .into_iter()
+            .partition(|socket| udp::is_for_udp(socket, table));
+        udp::apply_table(&mut self.data_plane.udp, cx, table, datagrams);
         let driver = &mut cx.conns.driver;
         let wakeups = &cx.upstreams.wakeups;
         for slot in cx.listeners.apply_table(table, sockets, wakeups, driver) {
             self.data_plane.stop_accepting(Some(slot));
             self.closing.review();
         }
-        http3::apply_table(&mut self.data_plane.cx, table, udp);
+        http3::apply_table(&mut self.data_plane.cx, table, quic);
         if http3::has_stopped_socket(&self.data_plane.cx) {
             self.closing.review();
         }
@@ -199,6 +203,9 @@ impl<D: Driver> Worker<D> {
         let is_first = !cx.listeners.is_draining();
         cx.listeners.begin_drain();
         self.closing.drain(limits, cx.conns.clock.now.micros);
+        if let Some(udp) = &mut self.data_plane.udp {
+            udp.drain(cx.conns.clock.now.micros);
+        }
         if is_first {
             self.data_plane.stop_accepting(None);
             http3::drain(&mut self.data_plane.cx);
@@ -211,7 +218,12 @@ impl<D: Driver> Worker<D> {
         let cx = &mut self.data_plane.cx;
         let is_drained = cx.listeners.is_drained()
             && !self.data_plane.http.has_abandoned()
-            && !cx.conns.quic.has_handshakes();
+            && !cx.conns.quic.has_handshakes()
+            && self
+                .data_plane
+                .udp
+                .as_ref()
+                .is_none_or(|udp| udp.is_drained());
         if !self.stopped
             && (is_drained || self.closing.has_drain_expired(cx.conns.clock.now.micros))
         {
@@ -317,6 +329,9 @@ impl<D: Driver> EventLoop for Worker<D> {
             holds::resume(&mut self.data_plane);
         }
         self.data_plane.run_once();
+        if let Some(udp) = unlikely(self.data_plane.udp.as_mut()) {
+            udp.run(&mut self.data_plane.cx);
+        }
         if is_inspected {
             self.inspector.step(&mut self.data_plane, &mut self.closing);
         }

@@ -92,6 +92,12 @@ impl<D: Driver> Worker<D> {
             .listeners
             .listen_sockets()
             .chain(cx.conns.quic.listen_sockets(&table))
+            .chain(
+                self.data_plane
+                    .udp
+                    .iter()
+                    .flat_map(|udp| udp.listen_sockets()),
+            )
             .collect();
         self.resources.reseed();
         self.data_plane = self.resources.data_plane(cx.journal.take_log(), driver);

@@ -100,6 +100,7 @@ impl WorkerResources {
             },
             http: Http::new(authentications),
             relays: Relays::default(),
+            udp: None,
             inbox: Rc::clone(&self.inbox),
         }
     }

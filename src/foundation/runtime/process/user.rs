@@ -5,6 +5,9 @@
 //! socket or ring, so that all of them belong to the user. It keeps one privilege, that of binding
 //! ports below 1024, and [`BindPrivilege::give_up`] ends that when the listeners are open.
 //!
+//! Workers that connect from the addresses of clients also need CAP_NET_RAW. If the configuration
+//! asks for that, they keep it, and so does the thread that starts the process of an upgrade.
+//!
 //! Linux keeps credentials for each thread, and only a change of ids through the C library reaches
 //! all threads. So root remains the saved user id between the steps: when it goes, the kernel
 //! clears the capabilities of each thread.
@@ -102,6 +105,13 @@ impl UserAccount {
         let _ = limits::raise_descriptors();
         let _ = limits::raise_memlock();
         thread::set_no_new_privs(true)?;
+        // Only a capability in the bounding set can become inheritable.
+        let mut sets = thread::capabilities(None)?;
+        sets.inheritable = sets.permitted & CapabilitySet::NET_RAW;
+        let raw = match thread::set_capabilities(None, sets) {
+            Ok(()) => sets.inheritable,
+            Err(_) => CapabilitySet::empty(),
+        };
         for bit in 0..u64::BITS {
             // This fails for unknown capabilities and in containers without CAP_SETPCAP. Either is
             // harmless, because no_new_privs already keeps programs from gaining capabilities.
@@ -119,18 +129,20 @@ impl UserAccount {
             checked(libc::setresgid(self.gid, self.gid, self.gid))?;
             checked(libc::setresuid(self.uid, self.uid, 0))?;
         }
-        let kept = thread::capabilities(None)?.permitted & CapabilitySet::NET_BIND_SERVICE;
-        let sets = CapabilitySets {
-            effective: kept,
-            permitted: kept,
-            inheritable: CapabilitySet::empty(),
-        };
-        thread::set_capabilities(None, sets)?;
+        keep_only(CapabilitySet::NET_BIND_SERVICE | raw)?;
         Ok(BindPrivilege { uid: self.uid })
     }
 }
 
 impl BindPrivilege {
+    /// Gives up CAP_NET_RAW, which the threads of [`BindPrivilege::without`] would otherwise keep.
+    ///
+    /// # Errors
+    /// If the kernel rejects the call.
+    pub fn give_up_raw_sockets(&self) -> io::Result<()> {
+        keep_only(CapabilitySet::NET_BIND_SERVICE)
+    }
+
     /// Runs `work` on a thread without the privilege, so that the threads and rings that it creates
     /// never have it. [`BindPrivilege::give_up`] cannot reach the threads that the kernel starts
     /// for a ring.
@@ -141,8 +153,13 @@ impl BindPrivilege {
         let uid = Uid::from_raw(self.uid);
         std::thread::scope(|scope| {
             let unprivileged = std::thread::Builder::new().spawn_scoped(scope, || {
-                thread::set_thread_res_uid(uid, uid, uid)?;
-                check_no_capabilities()?;
+                let sets = thread::capabilities(None)?;
+                if sets.permitted.contains(CapabilitySet::NET_RAW) {
+                    switch_with_raw_sockets(uid)?;
+                } else {
+                    thread::set_thread_res_uid(uid, uid, uid)?;
+                    check_no_capabilities()?;
+                }
                 work()
             })?;
             unprivileged
@@ -276,6 +293,30 @@ fn find(list: &str, wanted: &str) -> Option<UserOrGroup> {
 /// Parses an id. The highest number is none: to the kernel it means "keep the current id".
 fn parse_id(text: &str) -> Option<u32> {
     text.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+/// Drops all other capabilities of the calling thread.
+fn keep_only(wanted: CapabilitySet) -> io::Result<()> {
+    let kept = thread::capabilities(None)?.permitted & wanted;
+    let sets = CapabilitySets {
+        effective: kept,
+        permitted: kept,
+        inheritable: kept & CapabilitySet::NET_RAW,
+    };
+    Ok(thread::set_capabilities(None, sets)?)
+}
+
+/// Switches the calling thread to a user for good. It keeps CAP_NET_RAW, and passes that on to
+/// programs.
+fn switch_with_raw_sockets(uid: Uid) -> io::Result<()> {
+    thread::set_keep_capabilities(true)?;
+    thread::set_thread_res_uid(uid, uid, uid)?;
+    thread::set_keep_capabilities(false)?;
+    keep_only(CapabilitySet::NET_RAW)?;
+    Ok(thread::configure_capability_in_ambient_set(
+        CapabilitySet::NET_RAW,
+        true,
+    )?)
 }
 
 fn check_no_capabilities() -> io::Result<()> {

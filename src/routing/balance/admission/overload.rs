@@ -66,6 +66,22 @@ impl ResourceReading {
             .unwrap_or(u64::MAX)
     }
 
+    /// Returns how many more sockets of `bytes` each fit before the first action begins.
+    #[must_use]
+    pub fn spare_sockets(&self, limits: &Overload, bytes: u64) -> u64 {
+        let first = thousandths(limits.first_action_at());
+        let memory_max = limits.memory_max.map_or(0, |bytes| bytes.0);
+        let resources = [
+            (self.descriptors, self.descriptors_max, 1),
+            (self.memory, memory_max, bytes),
+            (self.cgroup.0, self.cgroup.1, bytes),
+        ];
+        let limited = resources.into_iter().filter(|(_, most, _)| *most > 0);
+        let spare =
+            limited.map(|(used, most, each)| below(most, first).saturating_sub(used) / each);
+        spare.min().unwrap_or(u64::MAX)
+    }
+
     /// Returns how many connections must be closed before weir can stop closing idle ones. If
     /// memory is short the number is unknown, because it depends on how much each connection frees.
     #[must_use]

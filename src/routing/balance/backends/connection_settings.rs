@@ -6,7 +6,7 @@
 
 use weir_base::time::ticks::Timeout;
 use weir_config::{
-    GroupConfig, GroupHttp2, GroupLimits, GroupTimeouts, ProxyProtocol, TcpKeepalive,
+    GroupConfig, GroupHttp2, GroupLimits, GroupSource, GroupTimeouts, ProxyProtocol, TcpKeepalive,
 };
 
 use crate::backends::source_addresses::SourceAddresses;
@@ -15,6 +15,8 @@ use crate::backends::source_addresses::SourceAddresses;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConnectionSettings {
     pub sources: SourceAddresses,
+    /// True if connections come from the addresses of the clients.
+    pub connects_as_client: bool,
     pub keepalive: TcpKeepalive,
     /// `None` if the backends speak HTTP/1.1.
     pub http2: Option<Http2ConnectionSettings>,
@@ -99,9 +101,13 @@ impl ConnectionSettings {
             half_closed: _,
             removed: _,
         } = &**timeouts;
-        let prefixes = source.iter().map(|network| (network.address, network.bits));
+        let prefixes = source.iter().filter_map(|source| match source {
+            GroupSource::Client => None,
+            GroupSource::Local(network) => Some((network.address, network.bits)),
+        });
         ConnectionSettings {
             sources: SourceAddresses::from_prefixes(prefixes),
+            connects_as_client: group.connects_as_client(),
             keepalive: *tcp_keepalive,
             http2: group.http2_limits().map(|limits| Http2ConnectionSettings {
                 limits,

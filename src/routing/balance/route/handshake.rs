@@ -229,7 +229,9 @@ impl Listener {
         let for_site = at.and_then(|at| self.site(at).config.timeouts.idle);
         for_site.unwrap_or_else(|| match self.config.protocol {
             Protocol::Http => IDLE.into(),
-            Protocol::Mqtt | Protocol::Postgresql | Protocol::Tcp => self.config.timeouts.idle(),
+            Protocol::Mqtt | Protocol::Postgresql | Protocol::Tcp | Protocol::Udp => {
+                self.config.timeouts.idle()
+            }
         })
     }
 }

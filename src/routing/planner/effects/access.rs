@@ -94,12 +94,13 @@ fn opened_host(
 fn listener_warnings(before: &Config, after: &Config) -> Vec<String> {
     let mut by_address = HashMap::new();
     for new in after.listeners.iter() {
-        by_address.extend(new.addresses.iter().map(|address| (address, new)));
+        let is_udp = new.protocol.is_udp();
+        by_address.extend(new.addresses.iter().map(|address| ((address, is_udp), new)));
     }
     let warnings = before.listeners.iter().filter_map(|old| {
         let owner = format!("listener {}", old.name);
         old.addresses.iter().find_map(|address| {
-            let Some(new) = by_address.get(address) else {
+            let Some(new) = by_address.get(&(address, old.protocol.is_udp())) else {
                 return Some(format!("{owner} no longer accepts clients at {address}"));
             };
             if old.protocol != new.protocol

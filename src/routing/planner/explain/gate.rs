@@ -49,7 +49,7 @@ pub(super) fn dry_decision(
     };
     let decided = match listener.config.protocol {
         Protocol::Http => decide(table, listener, &mut gate),
-        Protocol::Mqtt | Protocol::Postgresql | Protocol::Tcp => {
+        Protocol::Mqtt | Protocol::Postgresql | Protocol::Tcp | Protocol::Udp => {
             // Most clients ask for the host of their request in the handshake.
             let name = sent.server_name.as_ref().unwrap_or(&sent.host);
             let route = listener.site_of_connection(name.as_bytes());

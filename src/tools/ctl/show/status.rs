@@ -155,8 +155,8 @@ fn listeners(listeners: &[Listener]) -> String {
             or_dash(listener.protocol.as_deref()),
             listener.connections.to_string(),
         ];
-        // A tcp listener has no requests, so the number of its connections is shown.
-        row.push(if listener.protocol.as_deref() == Some("tcp") {
+        // A tcp or udp listener has no requests, so the number of its connections is shown.
+        row.push(if let Some("tcp" | "udp") = listener.protocol.as_deref() {
             listener.connections_total.to_string()
         } else {
             listener.requests.values().sum::<u64>().to_string()

@@ -67,7 +67,7 @@ const LISTENERS = [
     title: "Req/s",
     help: "requests per second",
     kind: "number",
-    show: (row) => (row.protocol === "tcp" ? "\u2013" : count(row.requests)),
+    show: (row) => (["tcp", "udp"].includes(row.protocol) ? "\u2013" : count(row.requests)),
   },
   { title: "Unserved", kind: "number", show: failures },
   {

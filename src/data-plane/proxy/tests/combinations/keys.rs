@@ -25,7 +25,7 @@ const OUTSIDE: [(&str, &str); 8] = [
         "they configure sockets",
         "listener.unix_socket listener.backlog listener.share_port listener.steering \
          listener.previous_names listener.timeouts.tcp_keepalive group.timeouts.tcp_keepalive \
-         group.source",
+         listener.responses group.source",
     ),
     (
         "they decide which backends exist, and which are healthy",

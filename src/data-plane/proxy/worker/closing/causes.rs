@@ -342,6 +342,7 @@ impl Causes {
                 return must_leave.then(|| self.leave(session.stream_count(), key));
             }
             Role::Cancel(_)
+            | Role::Udp
             | Role::Quic(QuicRole::Socket(_))
             | Role::Relay(_)
             | Role::Upstream(_) => return None,

@@ -63,7 +63,7 @@ impl<'p, D: Driver> Activity<'p, D> {
             Role::Http2(session) => idle(session.listener()?),
             Role::Quic(_) => idle(plane.cx.conns.quic_session(key)?.listener()),
             Role::ProxyHeader(awaited) => idle(awaited.listener),
-            Role::Cancel(_) | Role::Relay(_) | Role::Upstream(_) => return None,
+            Role::Cancel(_) | Role::Udp | Role::Relay(_) | Role::Upstream(_) => return None,
         })
     }
 

@@ -80,7 +80,7 @@ impl Dialect {
     #[must_use]
     pub fn detect(protocol: Protocol, bytes: &[u8]) -> Option<Dialect> {
         match protocol {
-            Protocol::Http | Protocol::Tcp => None,
+            Protocol::Http | Protocol::Tcp | Protocol::Udp => None,
             Protocol::Mqtt if mqtt::is_version_5(bytes) => Some(Dialect::Mqtt5),
             Protocol::Mqtt => Some(Dialect::Mqtt3),
             Protocol::Postgresql => Some(Dialect::Postgresql),
