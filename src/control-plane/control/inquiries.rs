@@ -23,6 +23,13 @@ impl WorkerInquiries {
         WorkerInquiries(Arc::new(Mutex::new(requesters)))
     }
 
+    /// Sends each worker an order of its own, which has no reply.
+    pub(crate) async fn order(self, orders: Vec<Inquiry>) {
+        for (requester, order) in self.0.lock().await.iter_mut().zip(orders) {
+            requester.ask(order);
+        }
+    }
+
     /// Returns the reply of each worker; `None` for one that has not replied in time.
     pub async fn ask<T>(&self, inquiry: impl Fn(SyncSender<T>) -> Inquiry) -> Vec<Option<T>> {
         let mut channels = Vec::new();

@@ -18,6 +18,7 @@ use crate::exchange::{Exchange, RejectionCause};
 use crate::journal::{Journal, record_of_connection};
 use crate::listeners::Listeners;
 use crate::listeners::pressure::Pressure;
+use crate::transport::clock::LoopTime;
 use crate::transport::http2::Http2Step;
 use crate::transport::tls::{TlsFailure, TlsSocket};
 use crate::transport::{Connections, ExchangeId, Role, Roles};
@@ -83,6 +84,13 @@ impl<D: Driver> WorkerContext<D> {
     /// Counts and logs a finished exchange.
     #[inline(always)]
     pub(super) fn record(&mut self, exchange: &mut Exchange) {
+        self.record_at(exchange, self.conns.clock.now, 0);
+    }
+
+    /// Does the same with the clock of the exchange's times, and the bytes that its client has sent
+    /// through a tunnel.
+    #[inline(always)]
+    pub(super) fn record_at(&mut self, exchange: &mut Exchange, now: LoopTime, relayed: u64) {
         if let Some(fault) = unlikely(exchange.summary().fault) {
             self.exchange_failed(exchange, fault);
         }
@@ -90,7 +98,7 @@ impl<D: Driver> WorkerContext<D> {
             .settle(exchange.placement(), self.conns.clock.now.micros);
         let conns = &self.conns;
         let key = exchange.client();
-        self.journal.record(exchange, conns.clock.now, || {
+        self.journal.record(exchange, now, relayed, || {
             (conns.address(key), conns.tls_suite(key))
         });
     }

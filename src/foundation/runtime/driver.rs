@@ -169,6 +169,10 @@ pub trait Driver: SystemCalls {
     /// continue.
     fn close(&mut self, fd: OwnedFd);
 
+    /// Stops watching a descriptor without operations, before it is closed while another process
+    /// keeps its socket open.
+    fn unregister(&mut self, _fd: BorrowedFd<'_>) {}
+
     /// Submits all operations to the kernel and waits for a completion, at most `timeout`.
     ///
     /// # Errors

@@ -33,6 +33,13 @@ impl Kick {
     }
 }
 
+/// Takes the eventfd of a thread in another process.
+impl From<OwnedFd> for Kick {
+    fn from(fd: OwnedFd) -> Kick {
+        Kick(Arc::new(fd))
+    }
+}
+
 impl Wake for Kick {
     fn wake(self: Arc<Self>) {
         self.kick();

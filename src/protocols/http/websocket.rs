@@ -68,6 +68,42 @@ impl Frames {
         }
     }
 
+    /// Returns the position in a form that other versions of weir read too.
+    #[must_use]
+    pub fn to_bytes(self) -> [u8; 10] {
+        let part = match self.next {
+            FramePart::Opcode => 0,
+            FramePart::LongLength(count) => count,
+            FramePart::Length => 9,
+            FramePart::Payload => 10,
+            FramePart::Unknown => 11,
+        };
+        let flags = u8::from(self.is_in_message) | u8::from(self.has_close) << 1;
+        let mut bytes = [part, flags, 0, 0, 0, 0, 0, 0, 0, 0];
+        bytes[2..].copy_from_slice(&self.left.to_be_bytes());
+        bytes
+    }
+
+    /// Continues at a position of [`Frames::to_bytes`]. Returns `None` if that is invalid.
+    #[must_use]
+    pub fn continue_at(self, position: &[u8]) -> Option<Frames> {
+        let (&[part, flags], left) = position.split_first_chunk()?;
+        Some(Frames {
+            left: u64::from_be_bytes(left.try_into().ok()?),
+            next: match part {
+                0 => FramePart::Opcode,
+                1..=8 => FramePart::LongLength(part),
+                9 => FramePart::Length,
+                10 => FramePart::Payload,
+                11 => FramePart::Unknown,
+                _ => return None,
+            },
+            is_masked: self.is_masked,
+            is_in_message: flags & 1 != 0,
+            has_close: flags & 2 != 0,
+        })
+    }
+
     /// Advances over all of `bytes`.
     pub fn pass(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {

@@ -61,6 +61,8 @@ pub struct Table {
     pub rerouted_at: Epoch,
     /// True if a shard rule has `on_move = "close"`, or a group has `rebalance`.
     pub moves_connections: bool,
+    /// True if connections must keep what another process needs to continue them.
+    pub carries_connections: bool,
     /// The last part of a time limit over which connections are closed, in percent.
     pub spread_percent: u8,
     /// The limits and actions of overload protection.

@@ -24,6 +24,8 @@ use weir_state::{RejectedMessage, RequestInProgress, RequestPhase};
 use weir_telemetry::top::TakenCounts;
 use weir_telemetry::top::shard_keys::{ShardRuleId, TakenKeys};
 
+use crate::carrying::CarryOrder;
+
 /// A question or an order for a worker, with the channel for its reply.
 pub enum Inquiry {
     /// List the first connections.
@@ -43,6 +45,8 @@ pub enum Inquiry {
     Rejected(SyncSender<Vec<RejectedMessage>>),
     /// End the long connections of held shard keys, and look for their requests at backends.
     Holds(SyncSender<HoldFindings>),
+    /// Exchange connections with the workers of another process.
+    Carry(CarryOrder),
 }
 
 /// The holds of a worker's table by id, each with a request that may still be at a backend.

@@ -7,6 +7,7 @@
 //! very code through every interleaving of the threads.
 
 pub mod authentication;
+pub mod carrying;
 pub mod connection_dump;
 pub mod control_side;
 pub mod parts;

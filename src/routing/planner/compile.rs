@@ -244,6 +244,7 @@ pub fn plan_with_pauses(
         session_groups: groups.all.session_groups.clone(),
         moves_connections: rules.iter().any(|rule| rule.on_move == OnMove::Close)
             || groups.all.rebalance,
+        carries_connections: config.upgrade.carry_connections,
         shards: rules,
         rerouted_at: *rerouted_at,
         spread_percent: config.shutdown.spread_percent,

@@ -22,5 +22,10 @@ section! {
         /// the new one has taken over. By default there is no limit, as in HAProxy and nginx. Idle
         /// HTTP connections are closed after the drain_timeout of [shutdown].
         drain_timeout: Option<Duration>, in Duration::ZERO..=DAY;
+        /// If true, this process takes the TCP sessions and WebSockets of the process that it has
+        /// replaced, five seconds after the upgrade. Their clients and backends stay connected,
+        /// and the old process can exit. Connections with TLS 1.3 or with the key of a stateful
+        /// shard rule move only if the old process had this setting too. Those with TLS 1.2 stay.
+        carry_connections: bool = false;
     }
 }

@@ -56,6 +56,13 @@ pub(super) fn find(list: &mut AttentionList, sources: &ApiContext, status: &Stat
         list.add(Critical, Kind::Node, text.to_owned())
             .advise("check its network; if the other nodes work, send its clients to them");
     }
+    if let Some(progress) = sources.node.monitor.old_requests().carrying
+        && (progress.waiting > 0 || !progress.staying.is_empty())
+    {
+        let text = format!("connections from before the upgrade: {progress}");
+        list.add(Notice, Kind::Node, text)
+            .advise("an old process runs until they end; [upgrade] drain_timeout limits that");
+    }
     let snapshot = sources.node.handle.snapshot();
     let damage = &snapshot.document.damage;
     let severity = if damage.loses_settings() {

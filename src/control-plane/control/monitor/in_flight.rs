@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use weir_base::address::Address;
 use weir_cluster::Moment;
+use weir_link::carrying::CarryProgress;
 use weir_store::HoldReport;
 
 use super::Monitor;
@@ -21,6 +22,9 @@ pub struct OldRequests {
     is_incomplete: bool,
     #[serde(default)]
     pub(crate) holds: HoldReport,
+    /// `None` from weir 0.10, which cannot carry connections.
+    #[serde(default)]
+    pub carrying: Option<CarryProgress>,
 }
 
 impl OldRequests {

@@ -44,6 +44,7 @@ use crate::quic_ports::QuicPorts;
 use crate::shard_keys::ShardKeyService;
 use crate::startup::bootstrap::InitialConfig;
 use crate::startup::setup::ControlSetup;
+use crate::supervisor::carrying::Carrying;
 use crate::supervisor::services::{AcmeServices, ControlServices};
 use crate::supervisor::upgrading::UpgradeState;
 use crate::supervisor::{LOOK_EVERY, Supervisor};
@@ -81,7 +82,7 @@ pub(crate) async fn start(
     if is_takeover {
         parts.tables.limits.begin_takeover();
     }
-    let services = parts
+    let (services, carrying) = parts
         .open_services(&mut setup, &mut handed, open_admin)
         .await?;
     let mut upgrade = UpgradeState::new(setup.launcher, claim, &handed.state);
@@ -137,6 +138,7 @@ pub(crate) async fn start(
         look: ticks(LOOK_EVERY),
         upkeep: Housekeeping::new(setup.worker_stats, setup.gauges),
         upgrade,
+        carrying,
         notifier: Notifier::new(setup.signals),
         on_ready: setup.on_ready,
         reloading: false,
@@ -217,7 +219,7 @@ impl StartingParts {
         setup: &mut ControlSetup,
         handed: &mut InheritedState,
         open_admin: OpenAdmin,
-    ) -> io::Result<ControlServices> {
+    ) -> io::Result<(ControlServices, Carrying)> {
         let gossip = self.open_gossip(&setup.initial.config, handed).await?;
         self.tables.planner.cluster = gossip.as_ref().map(ClusterSocket::cluster);
         let node = self.node_state(setup);
@@ -228,6 +230,7 @@ impl StartingParts {
             workers: node.dump_requesters.clone(),
             has_shared_store: self.following.is_some(),
         };
+        let carrying = Carrying::new(&node);
         let sockets = AdminSockets {
             tcp: std::mem::take(&mut handed.admin),
             unix: handed.admin_unix.take(),
@@ -241,7 +244,7 @@ impl StartingParts {
             Some(at) => Some(ChallengeServer::open(at, std::mem::take(&mut handed.dns))?),
             None => None,
         };
-        Ok(ControlServices {
+        let services = ControlServices {
             admin,
             heartbeats,
             gossip,
@@ -260,7 +263,8 @@ impl StartingParts {
             rebalancing: None,
             retiring: None,
             collector: (setup.collecting.take()).map(|to| spawn(collect(to))),
-        })
+        };
+        Ok((services, carrying))
     }
 
     /// Opens the connection to the other nodes, if the node is part of a cluster.

@@ -35,10 +35,12 @@ use crate::startup::setup::{ExitOutcome, ReadyNode};
 use crate::tables::NodeTables;
 use crate::tables::publisher::PublishProgress;
 
+pub(crate) mod carrying;
 pub(crate) mod predecessor;
 pub(crate) mod services;
 pub(crate) mod upgrading;
 
+use carrying::Carrying;
 use services::ControlServices;
 use upgrading::UpgradeState;
 
@@ -69,6 +71,7 @@ pub(crate) struct Supervisor {
     pub(crate) look: Interval,
     pub(crate) upkeep: Housekeeping,
     pub(crate) upgrade: UpgradeState,
+    pub(crate) carrying: Carrying,
     pub(crate) notifier: Notifier,
     pub(crate) on_ready: Option<Box<dyn FnOnce(ReadyNode)>>,
     /// True if systemd was notified of a reload that has not finished.
@@ -370,6 +373,7 @@ impl Supervisor {
         if self.upgrade.is_over() {
             self.services.admin.finish(RESPONSE_WITHIN).await;
         }
+        self.carrying.log();
         self.services.leave_cluster().await;
         let log = self.tables.borrow_mut().log.take();
         if log.is_some_and(|log| !log.finish(GRACE)) {

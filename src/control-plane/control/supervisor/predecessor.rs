@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::time::Instant;
 use weir_base::epoch::Epoch;
 
@@ -77,9 +78,14 @@ impl Predecessor {
                     .as_ref()
                     .map(|sent| sent.document.clone())
                     .unwrap_or_default();
+                let mut process = current.process.clone();
+                // weir 0.10 would reject this key, and end its connections.
+                if let Some(Value::Object(upgrade)) = process.get_mut("upgrade") {
+                    upgrade.remove("carry_connections");
+                }
                 self.outbox.config(FollowedConfig {
                     epoch: current.epoch.0,
-                    process: current.process.clone(),
+                    process,
                     is_whole: sent.is_none(),
                     writes: records_since(&current.document, &before),
                 });

@@ -17,6 +17,7 @@ use weir_base::epoch::Epoch;
 use weir_config::Config;
 use weir_link::DrainLimits;
 
+use super::carrying::Carrying;
 use super::predecessor::{Predecessor, adopted_hash};
 use super::{GRACE, ShutdownProgress, Supervisor};
 use crate::changes::store_sync::ReachabilityLog;
@@ -93,8 +94,10 @@ struct Successor {
 }
 
 impl Successor {
-    fn report(&self, monitor: &Monitor, handle: &Handle) {
+    fn report(&self, monitor: &Monitor, handle: &Handle, carrying: &Carrying) {
         let mut requests = monitor.remaining_requests();
+        let progress = requests.carrying.get_or_insert_default();
+        progress.add(&carrying.progress());
         requests.holds = handle.holds().status().report;
         self.outbox.requests(requests);
     }
@@ -295,6 +298,8 @@ impl Supervisor {
                 self.upgrade.due.steer_at = Instant::now();
                 self.tables.borrow_mut().publisher.set_predecessor(None);
             }
+            UpgradeStep::Carry(workers) => self.give_connections(workers),
+            UpgradeStep::CarryChannels(first, sockets) => self.take_channels(first, sockets),
             UpgradeStep::SuccessorEnded => {
                 self.handle.holds().set_role(ReportingRole::Orphaned);
                 if self.upgrade.successor.take().is_some() {
@@ -304,6 +309,47 @@ impl Supervisor {
             UpgradeStep::Signal(ControlSignal::Drain) => self.drain_with_successor(),
             UpgradeStep::Signal(signal) => self.handle_signal(signal),
         }
+    }
+
+    /// Asks for the connections of the old processes, if that is due.
+    fn ask_for_connections(&mut self) {
+        if self.carrying.is_due()
+            && !self.is_busy()
+            && let Some(predecessor) = self.carrying_predecessor()
+        {
+            self.carrying.ask(&predecessor);
+        }
+    }
+
+    /// Offers the connections of this process, and of those before it, to the newest one.
+    fn give_connections(&mut self, new_workers: usize) {
+        if let Some(predecessor) = self.carrying_predecessor() {
+            predecessor.ask_for_connections(new_workers);
+        }
+        if let Some(successor) = &self.upgrade.successor {
+            self.carrying.give(new_workers, &successor.outbox);
+        }
+    }
+
+    /// Passes the channels of an old process to the workers, or on to the process that has asked.
+    fn take_channels(&self, first: usize, sockets: Vec<OwnedFd>) {
+        let carrying = &self.carrying;
+        match &self.upgrade.successor {
+            Some(successor) if carrying.is_giving() => {
+                successor.outbox.carry_channels(first, sockets);
+            }
+            _ => carrying.take(first, sockets),
+        }
+    }
+
+    /// Returns the outbox to the previous process, if that can carry connections.
+    fn carrying_predecessor(&self) -> Option<UpgradeOutbox> {
+        let predecessor = self.upgrade.predecessor.as_ref()?;
+        let report = self.tables.borrow().monitor.old_requests();
+        report
+            .carrying
+            .is_some()
+            .then(|| predecessor.outbox().clone())
     }
 
     /// Drains because the new process does. If systemd signals both, its signal to this
@@ -332,6 +378,8 @@ impl Supervisor {
         if !self.is_busy() && Instant::now() >= self.upgrade.due.steer_at {
             self.steer_packets(self.upgrade.predecessor.is_some());
         }
+        self.ask_for_connections();
+        self.carrying.log_when_due();
         // A process that cannot serve a configuration has this long to end.
         let within = self.shutdown().drain_timeout + 2 * GRACE;
         if let Some(predecessor) = self.upgrade.predecessor() {
@@ -355,7 +403,8 @@ impl Supervisor {
         let now = Instant::now();
         if successor.report_at <= now || adopted.is_some() {
             successor.report_at = now + REPORT_INTERVAL;
-            successor.report(&self.tables.borrow().monitor, &self.handle);
+            let monitor = self.tables.borrow().monitor.clone();
+            successor.report(&monitor, &self.handle, &self.carrying);
         }
         if let Some((epoch, _)) = adopted {
             successor.confirmed = Some(epoch);
@@ -376,7 +425,8 @@ impl Supervisor {
         if let Some(successor) = &self.upgrade.successor
             && (had_lease || handle.snapshot().document.has_stateful_rules())
         {
-            successor.report(&self.tables.borrow().monitor, &self.handle);
+            let monitor = self.tables.borrow().monitor.clone();
+            successor.report(&monitor, &self.handle, &self.carrying);
             tokio::time::sleep(LAST_REPORT_WITHIN).await;
         }
     }
@@ -547,6 +597,16 @@ impl Supervisor {
         self.upgrade.mode = ChangeMode::Open;
         if self.ending.is_some() {
             self.upgrade.pass_on(ControlSignal::Drain);
+        }
+        if self
+            .changes
+            .status
+            .borrow()
+            .config
+            .upgrade
+            .carry_connections
+        {
+            self.carrying.begin_probation();
         }
         if reload {
             self.changes.request_reload();

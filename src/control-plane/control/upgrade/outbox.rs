@@ -5,6 +5,7 @@
 mod testing;
 
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -13,7 +14,7 @@ use std::time::Duration;
 use weir_base::epoch::Epoch;
 use weir_cluster::writers::WriterLease;
 
-use super::channel::UpgradeChannel;
+use super::channel::{DESCRIPTORS_MAX, UpgradeChannel};
 use super::protocol::{FollowedConfig, UpgradeMessage};
 use crate::cluster::LimitSharing;
 use crate::monitor::OldRequests;
@@ -30,10 +31,19 @@ const REPORT_EVERY: Duration = Duration::from_millis(100);
 /// The messages to the other process; clones share the thread, which ends with the last of them.
 #[derive(Clone)]
 pub struct UpgradeOutbox {
-    messages: SyncSender<UpgradeMessage>,
+    messages: SyncSender<WaitingMessage>,
     channel: Arc<UpgradeChannel>,
     /// True if the other process has taken over, and will send its lease of the writers.
     pub(super) shares_lease: bool,
+}
+
+/// A message, and the descriptors that are sent with it.
+struct WaitingMessage(UpgradeMessage, Vec<OwnedFd>);
+
+impl WaitingMessage {
+    fn send(self, channel: &UpgradeChannel) -> io::Result<()> {
+        channel.send(&self.0, &Vec::from_iter(self.1.iter().map(AsFd::as_fd)))
+    }
 }
 
 /// Reports what a replaced process uses of limits.
@@ -62,7 +72,7 @@ impl UpgradeOutbox {
                 Some(reports) => send_with_reports(&channel, &messages, &reports),
                 None => messages
                     .iter()
-                    .try_for_each(|message| channel.send(&message, &[])),
+                    .try_for_each(|message| message.send(&channel)),
             };
             if let Err(error) = sent {
                 tracing::debug!(%error, "the other process of the upgrade has ended");
@@ -114,15 +124,31 @@ impl UpgradeOutbox {
         self.send(UpgradeMessage::ClosedTerm(term));
     }
 
+    /// Asks the old process for its connections, on behalf of this many workers.
+    pub(crate) fn ask_for_connections(&self, workers: usize) {
+        self.send(UpgradeMessage::Carry { workers });
+    }
+
+    /// Sends the new process channels for its workers, beginning with the worker `first`.
+    pub(crate) fn carry_channels(&self, mut first: usize, mut sockets: Vec<OwnedFd>) {
+        while !sockets.is_empty() {
+            let rest = sockets.split_off(sockets.len().min(DESCRIPTORS_MAX));
+            let message = UpgradeMessage::CarryChannels { first };
+            first += sockets.len();
+            let _ = self.messages.try_send(WaitingMessage(message, sockets));
+            sockets = rest;
+        }
+    }
+
     /// Sends a message, unless the other process has ended, or takes none.
     pub(super) fn send(&self, message: UpgradeMessage) {
-        let _ = self.messages.try_send(message);
+        let _ = self.messages.try_send(WaitingMessage(message, Vec::new()));
     }
 }
 
 fn send_with_reports(
     channel: &UpgradeChannel,
-    messages: &Receiver<UpgradeMessage>,
+    messages: &Receiver<WaitingMessage>,
     LimitReports {
         limits,
         has_replied,
@@ -131,7 +157,7 @@ fn send_with_reports(
     let mut has_slots = true;
     loop {
         match messages.recv_timeout(REPORT_EVERY) {
-            Ok(message) => channel.send(&message, &[])?,
+            Ok(message) => message.send(channel)?,
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
             Err(RecvTimeoutError::Timeout) if has_replied.load(Ordering::Acquire) => {
                 let uses = limits.uses();

@@ -50,6 +50,10 @@ pub enum UpgradeStep {
     Lease(Option<Box<WriterLease>>),
     /// The new process has passed on this signal.
     Signal(ControlSignal),
+    /// The newest process, which has this many workers, asks for the connections.
+    Carry(usize),
+    /// An old process has sent channels for the workers, beginning with this one.
+    CarryChannels(usize, Vec<OwnedFd>),
     /// The new process has ended before this one.
     SuccessorEnded,
     /// The takeover has ended. `Ok` holds whether to reload; `Err` holds why this process must
@@ -152,6 +156,9 @@ fn follow(
                 Ok(Some((UpgradeMessage::Config(config), _))) => break UpgradeStep::Config(config),
                 Ok(Some((UpgradeMessage::Lease(lease), _))) => break UpgradeStep::Lease(lease),
                 Ok(Some((UpgradeMessage::Signal(signal), _))) => break UpgradeStep::Signal(signal),
+                Ok(Some((UpgradeMessage::Carry { workers }, _))) => {
+                    break UpgradeStep::Carry(workers);
+                }
                 Ok(Some((UpgradeMessage::Granted(granted), _))) => {
                     reports.limits.granted(&granted);
                     reports.has_replied.store(true, Ordering::Release);

@@ -48,6 +48,12 @@ pub(super) enum UpgradeMessage {
         #[serde(default)]
         takes_dns: bool,
     },
+    /// The new process, which has this many workers, asks for the connections of the old one and of
+    /// those before it. Sent only if that has reported [`OldRequests::carrying`].
+    Carry { workers: usize },
+    /// Channels to old workers, in reply to [`UpgradeMessage::Carry`]. Their descriptors are sent
+    /// with the message, and go to the new workers in turn, beginning with `first`.
+    CarryChannels { first: usize },
     /// The term of the writers to which the old process has confined its sessions.
     ClosedTerm(u64),
     /// The writers that the old process may use, after [`UpgradeMessage::Yours`]; `None` if it

@@ -207,6 +207,9 @@ pub fn conclude(
                     Ok(Some((UpgradeMessage::ClosedTerm(term), _))) => {
                         break UpgradeStep::PredecessorClosed(term);
                     }
+                    Ok(Some((UpgradeMessage::CarryChannels { first }, sockets))) => {
+                        break UpgradeStep::CarryChannels(first, sockets);
+                    }
                     Ok(Some((UpgradeMessage::Uses(uses), _))) => {
                         replies.send(UpgradeMessage::Granted(limits.lend(&uses)));
                     }

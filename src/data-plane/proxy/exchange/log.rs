@@ -65,9 +65,14 @@ impl RequestLabel {
 
     #[inline(always)]
     pub(super) fn copy_from(&mut self, head: &RequestHead<'_, '_>) {
-        let method = self.put(0, head.method_text(), METHOD_BYTES_MAX);
-        let host = self.put(method, head.host(), HOST_BYTES_MAX);
-        let target = self.put(host, head.target(), TEXT_BYTES_MAX - host);
+        self.set(head.method_text(), head.host(), head.target());
+    }
+
+    #[inline(always)]
+    pub(super) fn set(&mut self, method: &[u8], host: &[u8], target: &[u8]) {
+        let method = self.put(0, method, METHOD_BYTES_MAX);
+        let host = self.put(method, host, HOST_BYTES_MAX);
+        let target = self.put(host, target, TEXT_BYTES_MAX - host);
         self.ends = [method as u8, host as u8, target as u8];
     }
 

@@ -22,6 +22,7 @@
 mod attempts;
 pub(super) mod body_key;
 mod buffered_request;
+pub(super) mod carried;
 mod compressed_body;
 pub(super) mod detached;
 pub(super) mod encoders;

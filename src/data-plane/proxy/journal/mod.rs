@@ -216,12 +216,18 @@ impl Journal {
         stats.to_client.record_many(micros, responses * weight);
     }
 
-    /// Counts and logs a finished exchange.
+    pub(super) fn has_traces(&self) -> bool {
+        self.traces.is_some()
+    }
+
+    /// Counts and logs a finished exchange. `relayed` is the number of bytes that the client has
+    /// sent through its tunnel, which were counted as they passed.
     #[inline(always)]
     pub(super) fn record(
         &mut self,
         exchange: &mut Exchange,
         now: LoopTime,
+        relayed: u64,
         client: impl Fn() -> (Option<SocketAddr>, Option<TlsSuite>),
     ) {
         let duration = now.micros.saturating_sub(exchange.summary().times.started);
@@ -270,7 +276,8 @@ impl Journal {
         if self.is_reportable(exchange.log().readers) {
             let (client, tls) = client();
             if let Some(client) = exchange.info().named_client.or(client) {
-                let record = record_of_exchange(exchange, client, tls, duration, now);
+                let mut record = record_of_exchange(exchange, client, tls, duration, now);
+                record.bytes_received += relayed;
                 self.push(&record, &mut exchange.log_mut().record);
             }
         }

@@ -22,7 +22,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use weir_balance::backends::limit::{ListenerPermits, Permit};
+use weir_balance::backends::limit::{Limited, ListenerPermits, Permit};
 use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{SubqueueId, Ticket, TicketRequest, Waiter, Wakeup, Wakeups};
 use weir_balance::route::site::Site;
@@ -305,6 +305,17 @@ impl Listeners {
             let stats = listener.stats.for_worker(self.worker);
             stats.connections.inc();
             stats.connections_open.up();
+        }
+    }
+
+    /// Counts a connection that another process has accepted, even beyond the limit.
+    pub(super) fn adopted(&mut self, slot: ListenerSlot) {
+        if let Some(Some(state)) = self.states.get_mut(slot.index())
+            && let Some(listener) = state.table.listener(slot)
+        {
+            let gate = &listener.clients.gate;
+            state.open.add(gate.take_beyond_limit(Limited::Connections));
+            listener.stats.for_worker(self.worker).connections_open.up();
         }
     }
 

@@ -8,6 +8,7 @@
 //! and while the backend has taken none of them, a refused connection is retried on another
 //! backend.
 
+pub(super) mod carried;
 mod clean_end;
 mod half_closed;
 mod login;
@@ -46,6 +47,7 @@ use self::record::record_relay;
 use self::view::ConnectionView;
 use crate::context::WorkerContext;
 use crate::exchange::has_lasted_long;
+use crate::transport::clock::StartTime;
 use crate::transport::peer::Arrival;
 use crate::transport::pooling::hold;
 use crate::transport::{Next, Role, Roles, is_worth_splicing};
@@ -73,7 +75,7 @@ pub(super) struct Relay {
     pub(super) listener: ListenerSlot,
     pub(super) placement: Placement,
     pub(super) origin: Origin,
-    pub(super) started_micros: u64,
+    pub(super) started: StartTime,
     /// Idle timeout in ticks, or [`NO_IDLE_TIMEOUT`].
     pub(super) idle: u32,
     /// The side whose connection has failed, if one has.
@@ -94,7 +96,7 @@ impl Relay {
     pub(super) fn is_long(&self, now_micros: u64) -> bool {
         let is_long = match self.origin {
             Origin::Tunnel(_) => true,
-            Origin::Tcp(_) => has_lasted_long(self.started_micros, now_micros),
+            Origin::Tcp(_) => has_lasted_long(0, self.started.age_micros(now_micros)),
             Origin::Queued(_) | Origin::Unrouted(_) | Origin::Replying(_) => false,
         };
         is_long && !self.is_ending()
@@ -209,7 +211,7 @@ impl Relays {
         listener: &Listener,
         arrival: Arrival,
     ) -> Option<RelayId> {
-        let started_micros = cx.conns.clock.now.micros;
+        let started = cx.conns.clock.now.micros.into();
         let idle = listener.config.timeouts.idle();
         let mut id = None;
         let has_tls = listener.begins_with_tls();
@@ -220,7 +222,7 @@ impl Relays {
                 listener: listener.slot,
                 placement: Placement::new(PinnedTable::clone(table)),
                 origin: Origin::Tcp(None),
-                started_micros,
+                started,
                 idle: idle.few_ticks(),
                 lost: None,
                 dialect: None,

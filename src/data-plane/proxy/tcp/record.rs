@@ -33,10 +33,11 @@ pub(super) fn record_relay<D: Driver>(
             let mut exchange = upgraded.exchange;
             exchange.tunnel_ended(fault, bytes[1]);
             exchange.replace_placement(relay.placement);
-            cx.record(&mut exchange);
+            let now = relay.started.shift(cx.conns.clock.now);
+            cx.record_at(&mut exchange, now, bytes[0]);
         }
         Origin::Tcp(_) | Origin::Unrouted(_) if fault == Some(Fault::TlsFailed) => {
-            cx.handshake_failed(relay.client, relay.listener, relay.started_micros);
+            cx.handshake_failed(relay.client, relay.listener, relay.started.micros());
         }
         Origin::Queued(_) | Origin::Tcp(_) | Origin::Unrouted(_) | Origin::Replying(_) => {
             if let Some(fault) = fault {
@@ -61,7 +62,7 @@ fn record_connection<D: Driver>(
 ) {
     let client = cx.conns.address(relay.client);
     let tls = cx.conns.tls_suite(relay.client);
-    let now = cx.conns.clock.now;
+    let now = relay.started.shift(cx.conns.clock.now);
     let sums = RequestSums {
         requests: 1,
         errors: u64::from(Outcome::new(0, fault, false) != Outcome::Served),
@@ -107,7 +108,7 @@ fn record_connection<D: Driver>(
             (Some(_), Some(_), Some(_)) => Reached::Body,
         },
         epoch: placement.epoch().0,
-        ..record_of_connection(relay.listener, client, fault, relay.started_micros, now)
+        ..record_of_connection(relay.listener, client, fault, relay.started.micros(), now)
     };
     let mut strings = RecordBuilder::default();
     let name = match &relay.origin {

@@ -462,7 +462,7 @@ impl Relay {
         let table = self.placement.table();
         let waiter = KeyWaiter {
             client: self.client,
-            started_micros: self.started_micros,
+            started_micros: self.started.micros(),
             bytes: first.bytes(),
             places_max: places_max(
                 table,

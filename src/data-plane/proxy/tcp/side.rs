@@ -41,6 +41,10 @@ impl RelaySide {
         }
     }
 
+    pub(super) fn hold(&mut self, permits: HeldPermits) {
+        self._permits = permits;
+    }
+
     /// Returns the relay, and whether this is the side of its client.
     pub(super) fn position(&self) -> (RelayId, bool) {
         (self.relay, self.is_client)

@@ -15,6 +15,8 @@ pub(crate) struct UpgradedRequest {
     pub(crate) exchange: Exchange,
     /// Its host, which chooses the TLS settings that must go on accepting the client.
     pub(super) host: Box<str>,
+    /// Whether it had a client certificate, on which its route may have depended.
+    pub(super) had_certificate: bool,
     /// `None` if the tunnel carries another protocol.
     pub(super) websocket: Option<WebSocket>,
 }
@@ -36,6 +38,7 @@ impl UpgradedRequest {
         let host = String::from_utf8_lossy(host).into();
         let websocket = exchange.info().is_websocket.then(WebSocket::new);
         UpgradedRequest {
+            had_certificate: exchange.info().certificate.is_some(),
             exchange,
             host,
             websocket,
@@ -70,7 +73,7 @@ pub(crate) fn open_tunnel<D: Driver>(
         accepted_by,
         listener,
         placement,
-        started_micros: exchange.summary().times.started,
+        started: exchange.summary().times.started.into(),
         idle: timeout.map_or(0, |timeout| timeout.few_ticks()),
         lost: None,
         end: None,

@@ -97,7 +97,7 @@ impl<'r> RelayedClient<'r> {
         let mut position = relay.origin.site();
         let name = match &relay.origin {
             Origin::Tunnel(upgraded) => {
-                had_certificate = upgraded.exchange.info().certificate.is_some();
+                had_certificate = upgraded.had_certificate;
                 position = upgraded.exchange.info().route;
                 Some(&*upgraded.host)
             }

@@ -32,7 +32,7 @@ impl<'v> ConnectionView<'v> {
         ConnectionView {
             client: conns.address(relay.client).map(|address| address.ip()),
             // It stays the same when the connection is routed again.
-            chance: chance(relay.started_micros, relay.client.index()),
+            chance: chance(relay.started.micros(), relay.client.index()),
             hello,
             certificate: handshake.and_then(|handshake| Some(&**handshake.certificate()?)),
             startup,

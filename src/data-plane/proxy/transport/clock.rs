@@ -36,6 +36,51 @@ impl LoopTime {
     }
 }
 
+/// The time at which a connection began. One that was carried over may be older than the worker.
+#[derive(Clone, Copy)]
+pub(crate) struct StartTime(i64);
+
+impl StartTime {
+    /// Returns the time `age_micros` before `now`, but not before 1970.
+    #[inline]
+    pub(crate) fn before(now: LoopTime, age_micros: u64) -> StartTime {
+        StartTime(now.micros as i64 - age_micros.min(now.unix_micros()) as i64)
+    }
+
+    /// Returns it on the clock of the worker, as 0 if it is earlier.
+    #[inline]
+    pub(crate) fn micros(self) -> u64 {
+        self.micros_after(0)
+    }
+
+    /// Returns a time that is this much later in the same way.
+    #[inline]
+    pub(crate) fn micros_after(self, span_micros: u64) -> u64 {
+        span_micros.saturating_add_signed(self.0)
+    }
+
+    pub(crate) fn age_micros(self, now_micros: u64) -> u64 {
+        now_micros.saturating_add_signed(-self.0)
+    }
+
+    /// Returns `now` on a clock on which the connection began at [`StartTime::micros`].
+    pub(crate) fn shift(self, now: LoopTime) -> LoopTime {
+        let earlier = self.age_micros(0);
+        LoopTime {
+            micros: now.micros + earlier,
+            unix_base_micros: now.unix_base_micros.saturating_sub(earlier),
+            ..now
+        }
+    }
+}
+
+impl From<u64> for StartTime {
+    #[inline]
+    fn from(micros: u64) -> StartTime {
+        StartTime(micros as i64)
+    }
+}
+
 /// The measured duration of an iteration.
 #[derive(Clone, Copy)]
 pub(crate) struct IterationSample {

@@ -1,14 +1,17 @@
 //! The end of a connection: its operations are cancelled, and it is freed when the last of them has
-//! ended.
+//! ended. Or it goes on in another worker or process.
 
-use std::os::fd::OwnedFd;
+use std::net::SocketAddr;
+use std::os::fd::{BorrowedFd, OwnedFd};
 
 use weir_base::slab::Key;
-use weir_runtime::driver::Driver;
+use weir_link::carrying::StayReason;
+use weir_runtime::driver::{Driver, Readiness};
 
-use super::Connections;
-use super::conn::{Conn, ConnState, Next, Transport};
+use super::conn::{Conn, ConnState, NEVER, Next, SendingHalf, Transport};
 use super::role::Role;
+use super::transfer::Splice;
+use super::{Connections, SOCKET_BYTES};
 
 impl<D: Driver> Connections<D> {
     /// Removes a connection that moves to another worker; returns its socket and its role.
@@ -88,5 +91,112 @@ impl<D: Driver> Connections<D> {
         } else {
             self.driver.close(socket);
         }
+    }
+}
+
+/// Carrying a connection to another process.
+impl<D: Driver> Connections<D> {
+    /// Checks whether a connection could go once it is at rest.
+    ///
+    /// # Errors
+    /// Why it cannot.
+    pub(crate) fn check_carriable(&self, key: Key) -> Result<(), StayReason> {
+        let conn = self.conns.find(key).ok_or(StayReason::NotOpen)?;
+        if conn.is_sending_paused() {
+            return Err(StayReason::Failover);
+        }
+        let is_connected = conn.established || conn.role.is_client();
+        let is_open = !conn.ended && conn.sending_half == SendingHalf::Open;
+        if !is_connected || !is_open || conn.state.is_over() {
+            return Err(StayReason::NotOpen);
+        }
+        match &conn.transport {
+            Transport::Socket(_) => Ok(()),
+            Transport::Tls(_) => Err(StayReason::Tls),
+            Transport::Stream(_) | Transport::Sink => Err(StayReason::Http),
+        }
+    }
+
+    /// Stops reading from an open connection. Returns true once it has no operations, and no bytes
+    /// wait in its queue or its pipe.
+    pub(crate) fn come_to_rest(&mut self, key: Key) -> bool {
+        let Some(conn) = self.conns.at_mut(key) else {
+            return false;
+        };
+        conn.state = ConnState::Leaving;
+        // A close would shut down the input instead, which ends it for every process.
+        if conn.ops.receiving {
+            self.driver.cancel_receive(key);
+        }
+        if conn.ops.polling_in {
+            self.driver.cancel_poll(key, Readiness::Readable);
+        }
+        self.driver.expedite_completions();
+        let is_in_pipe = conn.splice.as_deref().is_some_and(Splice::holds_bytes);
+        conn.is_quiet() && conn.is_flushed() && !is_in_pipe
+    }
+
+    pub(crate) fn socket(&self, key: Key) -> Option<BorrowedFd<'_>> {
+        self.conns.find(key)?.transport.socket()
+    }
+
+    /// Keeps everything from using a connection at rest, until [`Self::reopen`] or
+    /// [`Self::release`].
+    pub(crate) fn lend(&mut self, key: Key) {
+        if let Some(conn) = self.conns.at_mut(key) {
+            conn.state = ConnState::Lent;
+        }
+    }
+
+    /// Adds a connection that another process has offered, in the state of [`Self::lend`].
+    pub(crate) fn add_offered(&mut self, socket: OwnedFd, role: Role) -> Key {
+        self.driver.buffers().charge(SOCKET_BYTES);
+        self.conns.insert_with(|_| Conn {
+            state: ConnState::Lent,
+            established: true,
+            ..Conn::new(Transport::Socket(socket), role)
+        })
+    }
+
+    pub(crate) fn set_peer(&mut self, key: Key, address: SocketAddr) {
+        if let Some(conn) = self.conns.at_mut(key) {
+            conn.peer = address.into();
+        }
+    }
+
+    /// Goes on with a connection that was coming to rest, or lent.
+    pub(crate) fn reopen(&mut self, key: Key) {
+        let Some(conn) = self.conns.find_mut(key) else {
+            return;
+        };
+        if !matches!(conn.state, ConnState::Leaving | ConnState::Lent) {
+            return;
+        }
+        conn.state = ConnState::Open;
+        if conn.splice.is_some() {
+            self.transfers.ready.push(key);
+        }
+        // The timer wheel has dropped its entry, if that was due meanwhile.
+        let now = self.clock.now.tick;
+        if conn.timer.fires <= now && conn.timer.deadline != NEVER {
+            conn.timer.fires = NEVER;
+            let wait = conn.timer.deadline.saturating_sub(now);
+            self.set_deadline(key, wait);
+        }
+        self.receive_more(key);
+    }
+
+    /// Closes the descriptor of a connection that was lent, and leaves its socket as it is.
+    pub(crate) fn release(&mut self, key: Key) {
+        if let Some(socket) = self.conns.at(key).and_then(|conn| conn.transport.socket()) {
+            self.driver.unregister(socket);
+        }
+        self.free_when_idle(key);
+    }
+
+    /// Returns the number of ticks until the deadline of a connection.
+    pub(crate) fn ticks_left(&self, key: Key) -> u64 {
+        let deadline = self.conns.at(key).map_or(NEVER, |conn| conn.timer.deadline);
+        deadline.saturating_sub(self.clock.now.tick)
     }
 }

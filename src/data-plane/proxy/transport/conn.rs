@@ -79,12 +79,15 @@ impl Transport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnState {
     Open,
-    /// It goes to another worker after the last completion.
+    /// It begins no receive, so that it can go to another worker after the last completion.
     Leaving,
-    /// It has failed with this error. After the last completion its request is retried or fails.
-    Failed(SmallErrno),
+    /// Another process may be using its socket. It has no operations, and counts as closed, so
+    /// that nothing in this one touches the socket.
+    Lent,
     /// It was closed, and is freed after the last completion.
     Closed,
+    /// It has failed with this error. After the last completion its request is retried or fails.
+    Failed(SmallErrno),
 }
 
 /// An error number in one byte, which is enough for all of Linux. Two would enlarge [`Conn`].
@@ -107,13 +110,18 @@ impl ConnState {
     /// Whether the connection was closed.
     #[inline]
     pub(super) fn is_closed(self) -> bool {
-        self == ConnState::Closed
+        matches!(self, ConnState::Lent | ConnState::Closed)
+    }
+
+    #[inline]
+    pub(super) fn may_receive(self) -> bool {
+        matches!(self, ConnState::Open | ConnState::Failed(_))
     }
 
     /// Whether the connection was closed or has failed.
     #[inline]
     pub(super) fn is_over(self) -> bool {
-        matches!(self, ConnState::Failed(_) | ConnState::Closed)
+        !matches!(self, ConnState::Open | ConnState::Leaving)
     }
 }
 

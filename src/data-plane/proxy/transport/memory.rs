@@ -4,7 +4,7 @@ use weir_base::limits::BUFFER_BYTES;
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 
-use super::conn::Transport;
+use super::conn::{ConnState, Transport};
 use super::{Connections, Role};
 
 /// An estimate of the memory that the kernel takes for a socket with empty queues, in bytes.
@@ -57,7 +57,7 @@ impl<D: Driver> Connections<D> {
     /// Frees what a closed connection would otherwise keep until its last completion.
     pub(crate) fn discard_input(&mut self, key: Key) {
         if let Some(conn) = self.conns.find_mut(key)
-            && conn.state.is_closed()
+            && conn.state == ConnState::Closed
         {
             conn.role.discard_input();
             if let Transport::Tls(tls) = &mut conn.transport {

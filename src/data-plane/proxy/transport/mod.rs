@@ -504,7 +504,7 @@ impl<D: Driver> Connections<D> {
         let Some(conn) = self.conns.at_mut(key) else {
             return;
         };
-        if !conn.wants_input || conn.ops.receiving || conn.ended || conn.state.is_closed() {
+        if !conn.wants_input || conn.ops.receiving || conn.ended || !conn.state.may_receive() {
             return;
         }
         conn.ops.receiving = true;

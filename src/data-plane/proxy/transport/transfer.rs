@@ -19,7 +19,7 @@ use weir_base::slab::Key;
 use weir_runtime::driver::{Driver, Readiness, SystemCalls};
 
 use super::Connections;
-use super::conn::{Next, Transport, WATCHED};
+use super::conn::{ConnState, Next, Transport, WATCHED};
 
 /// Number of bytes in a row after which a direction whose remaining length is unknown counts as
 /// bulk.
@@ -238,7 +238,8 @@ impl<D: Driver> Connections<D> {
         let Some(splice) = &mut from.splice else {
             return NOTHING;
         };
-        if from.ops.receiving || from.state.is_over() {
+        let is_at_rest = from.state == ConnState::Leaving && !splice.holds_bytes();
+        if from.ops.receiving || from.state.is_over() || is_at_rest {
             return NOTHING;
         }
         if to.is_sending_paused() {

@@ -10,6 +10,7 @@
 //! neither, because backends may close idle connections. Failures after the head of a response are
 //! not counted either, because the status has been counted already.
 
+pub(super) mod carried;
 mod connect;
 pub(super) mod current_table;
 pub(super) mod failures;

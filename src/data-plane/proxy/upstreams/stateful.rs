@@ -77,6 +77,8 @@ pub(crate) struct HeldKey {
 pub(crate) struct StatefulKey {
     rule: Arc<StatefulRule>,
     hash: u64,
+    /// The key itself, if it may go to another process, whose hashes differ.
+    bytes: Option<Box<[u8]>>,
     /// The group that the rule gives it.
     mapped_to: GroupSlot,
     /// Set if it is held.
@@ -201,17 +203,7 @@ impl StatefulKeys {
             Extracted::Key(key) => key,
             _ => b"",
         };
-        let mut key = StatefulKey {
-            rule: Arc::clone(stateful),
-            hash: self.hash(rule, bytes),
-            mapped_to: placement.table().group(group).slot(),
-            room: stateful.holds.get(bytes).map(|hold| hold.room.clone()),
-            wait: None,
-            wait_end: None,
-            open_attempts: 0,
-            named: None,
-            redirects: 0,
-        };
+        let mut key = self.key(placement.table(), rule, group, bytes)?;
         if let Some(earlier) = placement.take_stateful() {
             key.wait_end = earlier.wait_end;
             key.redirects = earlier.redirects;
@@ -229,6 +221,37 @@ impl StatefulKeys {
         let slot = named?.group;
         let mut listed = stateful.redirect_to.iter().copied();
         listed.find(|group| placement.table().group(*group).slot() == slot)
+    }
+
+    /// Returns a key that `rule` routes to `group`, if the rule is stateful.
+    pub(super) fn key(
+        &self,
+        table: &Table,
+        rule: &ShardRule,
+        group: GroupIndex,
+        bytes: &[u8],
+    ) -> Option<StatefulKey> {
+        let stateful = rule.stateful.as_ref()?;
+        Some(StatefulKey {
+            rule: Arc::clone(stateful),
+            hash: self.hash(rule, bytes),
+            bytes: table.carries_connections.then(|| bytes.into()),
+            mapped_to: table.group(group).slot(),
+            room: stateful.holds.get(bytes).map(|hold| hold.room.clone()),
+            wait: None,
+            wait_end: None,
+            open_attempts: 0,
+            named: None,
+            redirects: 0,
+        })
+    }
+
+    /// Returns the stateful key of a placement with its source, if it was kept and its rule still
+    /// reads it from there.
+    pub(super) fn known_key<'p>(&self, placement: &'p Placement) -> Option<(&KeySource, &'p [u8])> {
+        let key = placement.stateful()?;
+        let (source, known_since) = self.rules.get(key.rule_name())?;
+        (placement.epoch() >= *known_since).then_some((source, key.bytes.as_deref()?))
     }
 
     /// Records that a backend has named the owner of a key. Returns false if the rule does not list

@@ -1,6 +1,8 @@
 //! The time that a request or a relayed connection has waited, and the main reason for it.
 
+use strum::VariantArray as _;
 use weir_base::decision::WaitReason;
+use weir_link::carrying::record::RelayRecord;
 
 /// The sum of the waits that have ended.
 #[derive(Clone, Copy, Debug, Default)]
@@ -16,5 +18,15 @@ impl WaitTotal {
             self.reason = Some(reason);
         }
         self.micros += micros;
+    }
+}
+
+impl From<&RelayRecord> for WaitTotal {
+    fn from(record: &RelayRecord) -> WaitTotal {
+        let mut reasons = WaitReason::VARIANTS.iter().copied();
+        WaitTotal {
+            micros: record.queue_micros,
+            reason: reasons.find(|reason| reason.name() == record.queue_reason),
+        }
     }
 }

@@ -46,6 +46,8 @@ pub(crate) struct DataPlane<D> {
     /// `None` until there is a udp listener.
     pub(super) udp: Option<Box<UdpListeners>>,
     pub(super) inbox: Rc<ClientInbox>,
+    /// True if the worker was kicked since it last read its channels to another process.
+    pub(super) is_kicked: bool,
 }
 
 impl<D: Driver> DataPlane<D> {
@@ -244,7 +246,10 @@ impl<D: Driver> DataPlane<D> {
         match event {
             Event::Accepted { listener, fd } => self.accepted(listener as usize, fd),
             Event::AcceptEnded { listener, error } => self.accept_ended(listener as usize, error),
-            Event::Kicked => self.serve_inbox(),
+            Event::Kicked => {
+                self.is_kicked = true;
+                self.serve_inbox();
+            }
             Event::Received { key, segment, more } => self.received(key, segment, more),
             Event::ReceiveEnded { key, error } => self.receive_ended(key, error),
             Event::Sent {
@@ -530,8 +535,16 @@ impl<D: Driver> DataPlane<D> {
             Next::Flushed => self.flushed(key),
             Next::BacklogMoved => self.http.backlog_moved(&mut self.cx, key),
             Next::Failed(error) => self.lost(key, error),
-            Next::Left => self.cx.upstreams.share(&mut self.cx.conns, key),
+            Next::Left => self.left(key),
             Next::Transfer => self.transfer(key),
+        }
+    }
+
+    /// Gives a pooled connection to another worker. A relay waits for both of its sides instead.
+    #[cold]
+    fn left(&mut self, key: Key) {
+        if let Some(Role::Upstream(_)) = self.cx.conns.role(key) {
+            self.cx.upstreams.share(&mut self.cx.conns, key);
         }
     }
 

@@ -23,6 +23,7 @@ use weir_telemetry::top::shard_keys::{ShardKeyCounts, TakenKeys};
 
 use self::activity::Activity;
 use self::hanging::HangingWalk;
+use super::carrying::Carrier;
 use super::closing::{ClosingQueue, Forecaster};
 use super::connection_dump::list_connections;
 use super::data_plane::DataPlane;
@@ -80,9 +81,14 @@ impl Inspector {
 
     /// Does a bounded part of the work. A reply is dropped if its receiver is gone.
     #[cold]
-    pub(super) fn step<D: Driver>(&mut self, plane: &mut DataPlane<D>, closing: &mut ClosingQueue) {
+    pub(super) fn step<D: Driver>(
+        &mut self,
+        plane: &mut DataPlane<D>,
+        closing: &mut ClosingQueue,
+        carrier: &mut Carrier,
+    ) {
         self.hanging.step(plane);
-        let Some(mut scan) = self.scan.take().or_else(|| self.begin(plane)) else {
+        let Some(mut scan) = self.scan.take().or_else(|| self.begin(plane, carrier)) else {
             return;
         };
         let keys = scan.walk.step(&plane.cx.conns);
@@ -137,7 +143,11 @@ impl Inspector {
     }
 
     /// Responds to the next inquiry, or returns the scan that it needs.
-    fn begin<D: Driver>(&mut self, plane: &mut DataPlane<D>) -> Option<ConnectionScan> {
+    fn begin<D: Driver>(
+        &mut self,
+        plane: &mut DataPlane<D>,
+        carrier: &mut Carrier,
+    ) -> Option<ConnectionScan> {
         let cx = &mut plane.cx;
         let scan = |filter, purpose| {
             Some(ConnectionScan {
@@ -167,6 +177,7 @@ impl Inspector {
                     ScanPurpose::Holds(HoldScan::new(&cx.stateful), reply),
                 );
             }
+            Inquiry::Carry(order) => carrier.begin(order),
             Inquiry::Connections(reply) => {
                 send(&reply, list_connections(&cx.conns, &plane.relays));
             }

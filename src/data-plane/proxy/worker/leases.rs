@@ -46,6 +46,13 @@ impl LeaseWatch {
         !self.groups.is_empty() || !self.expired.is_empty()
     }
 
+    /// Applies the last look to a connection that this may have missed.
+    pub(super) fn catch_up<D: Driver>(&self, plane: &mut DataPlane<D>, upstream: Key) {
+        if !self.expired.is_empty() {
+            follow_lease(plane, upstream, self.next_look - LOOK_EVERY);
+        }
+    }
+
     /// Follows the leases and the switches of all groups, if that is due.
     #[inline(never)]
     pub(super) fn look<D: Driver>(&mut self, plane: &mut DataPlane<D>, closing: &mut ClosingQueue) {
@@ -78,18 +85,22 @@ fn follow_leases<D: Driver>(plane: &mut DataPlane<D>, now: Duration) {
     let mut walk = ConnectionWalk::start();
     while !walk.is_over() {
         for key in walk.step(&plane.cx.conns) {
-            let Some(placement) = find_placement(plane, key) else {
-                continue;
-            };
-            let Some(group) = placement.group() else {
-                continue;
-            };
-            if group.standing().failover().expire_lease(now).is_some() {
-                plane.cx.conns.pause_sending(key);
-            } else if !placement.is_at_inactive_backend() {
-                plane.cx.conns.resume_sending(key);
-            }
+            follow_lease(plane, key, now);
         }
+    }
+}
+
+fn follow_lease<D: Driver>(plane: &mut DataPlane<D>, key: Key, now: Duration) {
+    let Some(placement) = find_placement(plane, key) else {
+        return;
+    };
+    let Some(group) = placement.group() else {
+        return;
+    };
+    if group.standing().failover().expire_lease(now).is_some() {
+        plane.cx.conns.pause_sending(key);
+    } else if !placement.is_at_inactive_backend() {
+        plane.cx.conns.resume_sending(key);
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod arrivals;
 mod batches;
+mod carrying;
 mod client_access;
 mod closing;
 mod connection_dump;
@@ -31,6 +32,7 @@ use weir_runtime::driver::Driver;
 use weir_runtime::executor::EventLoop;
 use weir_telemetry::stats::WorkerStats;
 
+use self::carrying::{Carrier, CarryContext};
 use self::closing::ClosingQueue;
 use self::data_plane::DataPlane;
 use self::eviction::{evict, relieve_pressure};
@@ -53,6 +55,7 @@ const SLEEP_MAX: Duration = Duration::from_millis(100);
 pub(super) struct Worker<D> {
     pub(super) data_plane: DataPlane<D>,
     resources: WorkerResources,
+    carrier: Carrier,
     closing: ClosingQueue,
     leases: LeaseWatch,
     link: WorkerSide,
@@ -74,6 +77,7 @@ impl<D: Driver> Worker<D> {
         Worker {
             data_plane: resources.data_plane(setup.access_log, driver),
             resources,
+            carrier: Carrier::new(setup.link.kicked.clone()),
             closing: ClosingQueue::default(),
             leases: LeaseWatch::default(),
             link: WorkerSide::new(setup.link),
@@ -206,6 +210,7 @@ impl<D: Driver> Worker<D> {
         if let Some(udp) = &mut self.data_plane.udp {
             udp.drain(cx.conns.clock.now.micros);
         }
+        self.carrier.stop_taking();
         if is_first {
             self.data_plane.stop_accepting(None);
             http3::drain(&mut self.data_plane.cx);
@@ -234,6 +239,7 @@ impl<D: Driver> Worker<D> {
     /// Closes all connections and stops at once. `aborted` of them are reported as such, beside
     /// those that the drain has aborted.
     fn stop(&mut self, aborted: usize) {
+        self.carrier.stop_taking();
         self.data_plane.close_all();
         self.stopped = true;
         // Hands the last operations (closing, above all) to the kernel before the thread ends.
@@ -241,6 +247,7 @@ impl<D: Driver> Worker<D> {
         let _ = driver.wait(Duration::from_millis(1));
         self.pass_reports();
         self.report_failures();
+        self.carrier.cancel();
         self.link.stopped(aborted + self.closing.aborted());
     }
 
@@ -303,15 +310,17 @@ impl<D: Driver> Worker<D> {
 
 impl<D: Driver> EventLoop for Worker<D> {
     fn tick(&mut self) -> bool {
-        let is_inspected = unlikely(self.inspector.has_work());
+        // A scan would miss the relays that are lent, and a hold relies on finding every one.
+        let is_inspected = unlikely(self.inspector.has_work()) && !self.carrier.is_moving_relays();
         let cx = &self.data_plane.cx;
         let has_released = unlikely(cx.stateful.has_released());
         let is_searching = unlikely(cx.pressure.eviction.is_needed() || self.survey.is_running());
         let most = if is_inspected || has_released || is_searching {
             Duration::ZERO
         } else {
-            self.closing
-                .time_to_next_task(cx.conns.clock.now.micros, SLEEP_MAX)
+            let now = cx.conns.clock.now.micros;
+            let most = self.carrier.time_to_next_task(now, SLEEP_MAX);
+            self.closing.time_to_next_task(now, most)
         };
         let sleep_max = self.data_plane.time_to_next_task(most);
         let cx = &mut self.data_plane.cx;
@@ -333,13 +342,22 @@ impl<D: Driver> EventLoop for Worker<D> {
             udp.run(&mut self.data_plane.cx);
         }
         if is_inspected {
-            self.inspector.step(&mut self.data_plane, &mut self.closing);
+            self.inspector
+                .step(&mut self.data_plane, &mut self.closing, &mut self.carrier);
         }
         self.pass_reports();
         self.take_messages();
         self.check_pressure_when_due();
         self.survey.run(&mut self.data_plane);
         self.housekeeping();
+        if unlikely(self.carrier.is_active()) {
+            self.carrier.run(&mut CarryContext {
+                plane: &mut self.data_plane,
+                closing: &mut self.closing,
+                leases: &self.leases,
+                is_inspected: self.inspector.has_work(),
+            });
+        }
         self.closing.run(&mut self.data_plane);
         if unlikely(self.data_plane.cx.listeners.is_draining()) {
             self.continue_drain();

@@ -184,7 +184,7 @@ impl LongUse {
             }
             Role::Relay(side) if side.is_client => {
                 let relay = plane.relays.find(side.relay)?;
-                is_long(relay.started_micros).then(|| LongUse {
+                is_long(relay.started.micros()).then(|| LongUse {
                     named: relay.origin.named_client(),
                     upstream: relay.placement.upstream(),
                     is_stalled: is_unread(conns, key),

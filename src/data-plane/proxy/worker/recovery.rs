@@ -106,6 +106,7 @@ impl<D: Driver> Worker<D> {
         self.survey = HolderSurvey::default();
         self.housekeeping_tick = 0;
         self.inspector.cancel();
+        self.carrier.cancel();
         self.clear_gauges();
         if was_draining {
             self.stop(lost);

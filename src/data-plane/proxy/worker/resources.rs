@@ -102,6 +102,7 @@ impl WorkerResources {
             relays: Relays::default(),
             udp: None,
             inbox: Rc::clone(&self.inbox),
+            is_kicked: false,
         }
     }
 }

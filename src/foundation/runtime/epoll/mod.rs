@@ -19,7 +19,7 @@ mod epoll_socket;
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
@@ -448,6 +448,11 @@ impl Driver for EpollDriver {
             }
             None => {}
         }
+    }
+
+    fn unregister(&mut self, fd: BorrowedFd<'_>) {
+        // This fails if no operation was started on the descriptor.
+        let _ = epoll::delete(&self.epoll, fd);
     }
 
     fn wait(&mut self, timeout: Duration) -> io::Result<()> {

@@ -34,9 +34,9 @@ impl ShardRuleId {
 /// The key by which a rule has chosen the group of a request or a connection.
 #[derive(Debug)]
 pub struct RoutedKey {
-    rule: ShardRuleId,
+    pub rule: ShardRuleId,
     /// Empty if the request has no usable key.
-    key: Box<[u8]>,
+    pub key: Box<[u8]>,
 }
 
 impl RoutedKey {

@@ -405,6 +405,13 @@ impl ClientConnections {
         let hash = hash_of_client(self.seed, client);
         self.limits.connections().take(hash, self.max)
     }
+
+    /// Counts a connection that is open already, however many the client has.
+    #[must_use]
+    pub fn take_beyond_limit(&self, client: IpAddr) -> Option<ClientPermit> {
+        let hash = hash_of_client(self.seed, client);
+        self.limits.connections().take(hash, u32::MAX).ok()
+    }
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ mod guard;
 mod login;
 mod resets;
 
+use std::sync::Arc;
+
 use weir_base::cold::unlikely;
 use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
@@ -39,7 +41,7 @@ pub use self::login::{LoginProgress, LoginTarget};
 pub(crate) use self::resets::Substitute;
 use self::resets::{Resets, substitute};
 use super::judgement::{AttemptPurpose, EjectionFilter, RequestProfile};
-use super::limit::{LimitReached, Permit};
+use super::limit::{LimitCounter, LimitReached, Limited, Permit};
 use super::policy::{
     AttemptedBackends, Exclusion, NoPick, PickRequest, PickState, TRIED_MAX, sticky_pick,
 };
@@ -442,6 +444,46 @@ impl Attempts {
         }
         let permitted = self.may_repeat(request, local, attempt.backend);
         permitted.then_some(attempt)
+    }
+
+    /// Continues an attempt that another process has made. Its connection is open, so it gets its
+    /// permits even beyond the limits.
+    #[cold]
+    pub fn resume(
+        &mut self,
+        group: &Group,
+        backend: BackendIndex,
+        reason: SelectionReason,
+        retries: u8,
+    ) -> Attempt {
+        let take = |gate: &Arc<LimitCounter>, what, max: Option<u32>| {
+            max.is_some().then(|| gate.take_beyond_limit(what))
+        };
+        let breaker = group.breaker();
+        self.permit = take(&breaker.gate, Limited::Requests, breaker.requests_max());
+        self.admitted = true;
+        self.last = Some(backend);
+        if retries > 0 {
+            self.more.get_or_insert_default().retries = retries;
+        }
+        let target = &group.backends()[backend.index()];
+        let limits = &target.limits;
+        let requests_max = target.requests_max(target.standing.word());
+        Attempt {
+            backend,
+            reason,
+            permits: BackendPermits {
+                request: take(&limits.gate, Limited::Requests, requests_max),
+            },
+            connection: Some([
+                take(&limits.gate, Limited::Connections, limits.connections_max),
+                take(
+                    &breaker.gate,
+                    Limited::Connections,
+                    breaker.connections_max(),
+                ),
+            ]),
+        }
     }
 
     /// Records that `attempt` is being made.

@@ -241,6 +241,17 @@ impl LimitCounter {
         })
     }
 
+    /// Takes a permit whatever the limit is, for a connection that is open already.
+    pub fn take_beyond_limit(self: &Arc<Self>, what: Limited) -> Permit {
+        let account = &self.permits[what as usize].account;
+        account.fetch_add(1, Ordering::AcqRel);
+        Permit {
+            gate: Arc::clone(self),
+            what,
+            on_drop: PermitEnd::Offer,
+        }
+    }
+
     /// Offers a returned permit to waiting requests.
     fn offer(&self, what: Limited) {
         let queue = &self.queue;

@@ -13,7 +13,7 @@ impl UpgradeOutbox {
             channel: Arc::new(UpgradeChannel::new(channel)),
         };
         let configs = std::iter::from_fn(move || match received.try_recv() {
-            Ok(UpgradeMessage::Config(config)) => Some(*config),
+            Ok(WaitingMessage(UpgradeMessage::Config(config), _)) => Some(*config),
             _ => None,
         });
         (outbox, configs)

@@ -158,6 +158,15 @@ impl ClosingQueue {
         );
     }
 
+    /// Returns the clients that an operator has selected, and that are still to be closed.
+    pub(super) fn ordered(&self) -> BTreeSet<Key> {
+        let appointments = self.appointments.iter();
+        appointments
+            .filter(|appointment| appointment.purpose != AppointmentPurpose::Cause)
+            .map(|appointment| appointment.client)
+            .collect()
+    }
+
     /// Returns the time until there is work, at most `most`.
     #[inline]
     pub(super) fn time_to_next_task(&self, now: u64, most: Duration) -> Duration {

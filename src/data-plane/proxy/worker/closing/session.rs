@@ -39,7 +39,7 @@ impl<'p> LongSession<'p> {
     }
 
     fn from_relay(relay: &'p Relay, id: RelayId, now: u64) -> Option<LongSession<'p>> {
-        let started = relay.started_micros;
+        let started = relay.started.micros();
         (!relay.is_ending()).then(|| LongSession {
             placement: &relay.placement,
             relay: Some(id),
@@ -48,7 +48,7 @@ impl<'p> LongSession<'p> {
             long_from: match relay.origin {
                 Origin::Tunnel(_) => started,
                 Origin::Queued(_) | Origin::Tcp(_) | Origin::Unrouted(_) | Origin::Replying(_) => {
-                    started + micros(LONG_AFTER)
+                    relay.started.micros_after(micros(LONG_AFTER))
                 }
             },
         })

@@ -116,7 +116,9 @@ impl<'p, D: Driver> Activity<'p, D> {
             label,
             placement: Some(&relay.placement),
             relay: Some(relay),
-            ..self.in_phase(phase, relay.started_micros)
+            phase: Some(phase),
+            age_micros: relay.started.age_micros(self.cx.conns.clock.now.micros),
+            ..self
         }
     }
 

@@ -97,6 +97,35 @@ impl KeptKeys {
         None
     }
 
+    /// Returns the keys that another process has kept; `None` if one of them is in a body.
+    #[must_use]
+    pub fn new(
+        rule: Arc<str>,
+        keys: Vec<(KeySource, Extracted<'_>)>,
+        owner: Option<Arc<str>>,
+    ) -> Option<KeptKeys> {
+        let kept = keys
+            .into_iter()
+            .map(|(source, key)| Some((source, KeptKey::from_extracted(key)?)));
+        Some(KeptKeys {
+            rule,
+            keys: kept.collect::<Option<_>>()?,
+            owner,
+        })
+    }
+
+    /// Returns each key with its source.
+    pub fn keys(&self) -> impl Iterator<Item = (&KeySource, Extracted<'_>)> {
+        let keys = self.keys.iter();
+        keys.map(|(source, key)| (source, key.as_extracted()))
+    }
+
+    /// Returns the group that owned the keys, unless the connection has fallen back.
+    #[must_use]
+    pub fn owner(&self) -> Option<&str> {
+        self.owner.as_deref()
+    }
+
     /// Returns the name of the rule whose key the connection follows.
     #[must_use]
     pub fn rule(&self) -> &Arc<str> {
@@ -120,18 +149,21 @@ impl KeptKeys {
 
     /// Returns [`ShardDecision::Unread`] if the rule needs a key that was not kept.
     fn decide(&self, rule: &ShardRule) -> ShardDecision {
-        let extracted = match self.key_for(rule) {
-            Some(KeptKey::Key(key)) => Extracted::Key(key),
-            Some(KeptKey::Malformed) => Extracted::Malformed,
-            Some(KeptKey::Missing) => Extracted::Missing,
-            Some(KeptKey::Oversized) => Extracted::Oversized,
-            None => Extracted::Unread,
-        };
-        rule.decide_by(extracted, |_| 0)
+        let key = self.key_for(rule);
+        rule.decide_by(key.map_or(Extracted::Unread, KeptKey::as_extracted), |_| 0)
     }
 }
 
 impl KeptKey {
+    fn as_extracted(&self) -> Extracted<'_> {
+        match self {
+            KeptKey::Key(key) => Extracted::Key(key),
+            KeptKey::Malformed => Extracted::Malformed,
+            KeptKey::Missing => Extracted::Missing,
+            KeptKey::Oversized => Extracted::Oversized,
+        }
+    }
+
     fn from_extracted(extracted: Extracted<'_>) -> Option<KeptKey> {
         match extracted {
             Extracted::Key(key) => Some(KeptKey::Key(key.into())),
