@@ -1,16 +1,23 @@
 //! Values that one call into rustls shares with the callbacks that it makes.
 //!
-//! rustls passes no argument of ours to its clock or to a key exchange group, so these values are
-//! thread-local. A worker interleaves the handshakes of many clients, so none may outlive its call:
-//! [`at`] is the only function that creates them, and it removes them again.
+//! rustls passes no argument of ours to its clock, its key log or a key exchange group, so these
+//! values are thread-local. A worker interleaves the handshakes of many clients, so none may outlive
+//! its call: [`at`] is the only function that creates them, and it removes them again.
 
 use std::cell::Cell;
 use std::time::Duration;
 
+use rustls::KeyLog;
 use rustls::pki_types::UnixTime;
 use rustls::time_provider::TimeProvider;
 
+use crate::record_layer::TrafficSecret;
+
+const CLIENT_SECRET: &str = "CLIENT_TRAFFIC_SECRET_0";
+const SERVER_SECRET: &str = "SERVER_TRAFFIC_SECRET_0";
+
 thread_local! {
+    static SECRETS: Cell<LoggedSecrets> = const { Cell::new(LoggedSecrets { client: None, server: None }) };
     static CALL: Cell<Option<CallValues>> = const { Cell::new(None) };
 }
 
@@ -18,6 +25,13 @@ thread_local! {
 struct CallValues {
     now: Duration,
     prefers_p384: bool,
+    has_secrets: bool,
+}
+
+#[derive(Default)]
+struct LoggedSecrets {
+    client: Option<TrafficSecret>,
+    server: Option<TrafficSecret>,
 }
 
 /// Ends a call when it is dropped, also after a panic, which a QUIC endpoint survives.
@@ -25,7 +39,9 @@ struct CallGuard;
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        CALL.set(None);
+        if CALL.take().is_some_and(|call| call.has_secrets) {
+            SECRETS.take();
+        }
     }
 }
 
@@ -35,6 +51,7 @@ pub(crate) fn at<T>(now: Duration, call: impl FnOnce() -> T) -> T {
     CALL.set(Some(CallValues {
         now,
         prefers_p384: false,
+        has_secrets: false,
     }));
     call()
 }
@@ -56,6 +73,42 @@ pub(crate) fn set_prefers_p384(prefers_p384: bool) {
 /// Reports whether the client whose ClientHello is being processed prefers P-384.
 pub(crate) fn prefers_p384() -> bool {
     CALL.get().is_some_and(|call| call.prefers_p384)
+}
+
+/// Takes the first traffic secrets of the client and the server, if this call has derived them.
+pub(crate) fn take_secrets() -> Option<(TrafficSecret, TrafficSecret)> {
+    if !CALL.get()?.has_secrets {
+        return None;
+    }
+    let secrets = SECRETS.take();
+    secrets.client.zip(secrets.server)
+}
+
+/// Keeps the traffic secrets of TLS 1.3 for [`take_secrets`], until the call ends.
+#[derive(Debug)]
+pub(crate) struct CallSecrets;
+
+impl KeyLog for CallSecrets {
+    fn will_log(&self, label: &str) -> bool {
+        CALL.get().is_some() && matches!(label, CLIENT_SECRET | SERVER_SECRET)
+    }
+
+    fn log(&self, label: &str, _client_random: &[u8], secret: &[u8]) {
+        // rustls does not ask before it logs the secret of TLS 1.2.
+        if !self.will_log(label) {
+            return;
+        }
+        CALL.set(CALL.get().map(|call| CallValues {
+            has_secrets: true,
+            ..call
+        }));
+        let mut secrets = SECRETS.take();
+        match label {
+            CLIENT_SECRET => secrets.client = Some(TrafficSecret::new(secret)),
+            _ => secrets.server = Some(TrafficSecret::new(secret)),
+        }
+        SECRETS.set(secrets);
+    }
 }
 
 /// The clock of rustls. Outside a call it has no time, so that nothing can be verified.

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use weir_config::GroupTls;
 
 use crate::ca_bundles::CaBundle;
-use crate::call::CallTime;
+use crate::call::{CallSecrets, CallTime};
 use crate::certificate::Certificate;
 use crate::server::{PROVIDER, provider, versions};
 use crate::session::{Session, TlsError};
@@ -106,6 +106,13 @@ impl ClientTls {
             config: Arc::new(config),
             settings: settings.finalize().into(),
         }
+    }
+
+    /// Lets sessions keep their secrets, so that they can go to another process.
+    pub fn keep_secrets(&mut self) {
+        let config = Arc::make_mut(&mut self.config);
+        config.enable_secret_extraction = true;
+        config.key_log = Arc::new(CallSecrets);
     }
 
     /// Asks the backends to speak this protocol (ALPN).

@@ -64,6 +64,27 @@ impl ClientHandshake {
         }
     }
 
+    /// Returns the record of a handshake of TLS 1.3 that another process has made. No settings have
+    /// verified its `chain` yet.
+    #[must_use]
+    pub fn carried(server_name: Option<&str>, suite: u16, chain: &[Vec<u8>]) -> ClientHandshake {
+        ClientHandshake {
+            server_name: server_name.map(Box::from),
+            verification: Verification::NONE,
+            is_verified_at_once: false,
+            suite: TlsSuite::from_number(suite),
+            is_tls13: true,
+            chain: chain.iter().cloned().map(CertificateDer::from).collect(),
+            certificate: OnceLock::new(),
+            stage: HandshakeStage::Unverified,
+        }
+    }
+
+    /// Returns the certificates that the client has sent, which may be invalid.
+    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
+        self.chain.iter().map(|certificate| &**certificate)
+    }
+
     /// Takes the results of the handshake, unless it is still in progress.
     pub(crate) fn complete(&mut self, connection: &CommonState) {
         if self.stage != HandshakeStage::InProgress || connection.is_handshaking() {

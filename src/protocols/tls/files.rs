@@ -50,4 +50,6 @@ pub struct SharedTls {
     pub tickets: TicketKeys,
     /// For hosts that have no other certificate.
     pub self_signed: Arc<SelfSigned>,
+    /// True if sessions keep their secrets, so that they can go to another process.
+    pub keeps_secrets: bool,
 }

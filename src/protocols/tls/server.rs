@@ -20,7 +20,7 @@ use weir_config::{ClientAuth, ClientAuthMode, ListenerTls, TlsVersion};
 
 use crate::acme::CHALLENGE_PROTOCOL;
 use crate::ca_bundles::CaBundle;
-use crate::call::{self, CallTime};
+use crate::call::{self, CallSecrets, CallTime};
 use crate::certificates::Resolver;
 use crate::client_handshake::{ClientHandshake, ClientVerdict};
 use crate::files::{SharedTls, TlsFiles};
@@ -54,7 +54,7 @@ pub struct Verification([u8; 32]);
 
 impl Verification {
     /// Clients are not asked for a certificate.
-    const NONE: Verification = Verification([0; 32]);
+    pub(crate) const NONE: Verification = Verification([0; 32]);
     /// A file is missing, so no client is accepted.
     const IMPOSSIBLE: Verification = Verification([0xff; 32]);
 }
@@ -127,6 +127,10 @@ impl ServerTls {
         // The session store of rustls has a lock, and is not needed: sessions are resumed by
         // tickets.
         config.session_storage = Arc::new(NoServerSessionStorage {});
+        if shared.keeps_secrets {
+            config.enable_secret_extraction = true;
+            config.key_log = Arc::new(CallSecrets);
+        }
         // A resumed session does not prove that the certificate of the client is still valid.
         if options.session_tickets && options.client_auth.is_none() {
             config.ticketer = Arc::new(Ticketer {

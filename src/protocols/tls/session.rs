@@ -8,24 +8,29 @@ use rustls::pki_types::ServerName;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
 use rustls::{
-    AlertDescription, CertificateError, ClientConfig, InvalidMessage, PeerIncompatible,
-    ServerConfig,
+    AlertDescription, CertificateError, ClientConfig, CommonState, InvalidMessage,
+    PeerIncompatible, ProtocolVersion, ServerConfig,
 };
 
 use crate::acme::CHALLENGE_PROTOCOL;
 use crate::call;
 use crate::client_handshake::ClientHandshake;
+use crate::record_layer::{HEADER_BYTES, RecordLayer, SessionState, TrafficSecret};
 
 /// Maximum number of bytes that the other end may send in a handshake. A chain of client
 /// certificates has a few thousand.
 pub const HANDSHAKE_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum number of plain bytes in a record.
-const FRAGMENT_BYTES_MAX: usize = 16_384;
+pub(crate) const FRAGMENT_BYTES_MAX: usize = 16_384;
 
 /// Maximum number of bytes that encrypting one record writes: the content, its header, type and
 /// tag, and a key update that may precede it.
 pub const RECORD_BYTES_MAX: usize = FRAGMENT_BYTES_MAX + 256;
+
+/// Maximum number of records without plain bytes after which a session keeps its first secrets.
+/// Each may be a key update, which [`Session::detach`] has to repeat.
+const OTHER_RECORDS_MAX: usize = 1024;
 
 /// Takes the results of a session.
 pub trait Output {
@@ -216,9 +221,20 @@ pub struct Session {
     closed: bool,
     /// `None` on a connection to a backend.
     handshake: Option<ClientHandshake>,
+    secrets: Option<Box<FirstSecrets>>,
+}
+
+/// The traffic secrets of a handshake. The keys that rustls gives out cannot be updated without them.
+struct FirstSecrets {
+    client: TrafficSecret,
+    server: TrafficSecret,
+    /// The number of records without plain bytes that were received since.
+    other_records: usize,
 }
 
 enum Side {
+    /// The session has left rustls, to go to another process.
+    Detached(Box<RecordLayer>),
     Client(UnbufferedClientConnection),
     Server(UnbufferedServerConnection),
 }
@@ -227,6 +243,8 @@ enum Side {
 enum Step {
     /// It can continue immediately.
     Again,
+    /// The same, after the plain bytes of one record.
+    Plain,
     /// It needs more bytes.
     Wait,
     Established,
@@ -259,6 +277,91 @@ impl Session {
             established: false,
             closed: false,
             handshake,
+            secrets: None,
+        }
+    }
+
+    /// Continues a session of another process, which must not use it any more if this one sends.
+    /// `handshake` is `None` if the other end is a backend. Returns `None` if the state is invalid.
+    #[must_use]
+    pub fn resume(state: &SessionState<'_>, handshake: Option<ClientHandshake>) -> Option<Session> {
+        let layer = RecordLayer::from_state(state, handshake.is_none())?;
+        (count_records(state.partial) == 0).then(|| Session {
+            partial: state.partial.to_vec(),
+            established: true,
+            ..Session::new(Side::Detached(Box::new(layer)), handshake)
+        })
+    }
+
+    /// Whether it uses TLS 1.3.
+    #[must_use]
+    pub fn is_tls13(&self) -> bool {
+        let connection = self.side.connection();
+        connection.is_none_or(|state| state.protocol_version() == Some(ProtocolVersion::TLSv1_3))
+    }
+
+    /// Whether it has the secrets that [`Session::detach`] needs.
+    #[must_use]
+    pub fn has_secrets(&self) -> bool {
+        self.secrets.is_some() || matches!(self.side, Side::Detached(_))
+    }
+
+    /// Leaves rustls for good, so that the session has a [`state`](Session::state). Nothing happens
+    /// within a handshake message. The records in `output` belong before that state.
+    pub fn detach(&mut self, output: &mut impl Output) {
+        // rustls keeps complete records only for the sake of an incomplete message.
+        if self.secrets.is_some()
+            && self.established
+            && !self.closed
+            && count_records(&self.partial) == 0
+            && self.send_key_update(output).is_ok()
+        {
+            self.take_keys();
+        }
+    }
+
+    /// Has rustls write its reply to a key update, which it holds back until the next record and
+    /// would drop with its keys. An attempt to encrypt into no room makes it do so.
+    fn send_key_update(&mut self, output: &mut impl Output) -> Result<usize, TlsError> {
+        let _ = self.seal(Some(&[0]), &mut []);
+        let mut partial = std::mem::take(&mut self.partial);
+        let result = self.process(&mut partial, output);
+        self.partial = partial;
+        result
+    }
+
+    /// Replaces rustls by the record layer. If rustls does not give out its keys, that cannot be
+    /// used, and the connection fails.
+    fn take_keys(&mut self) -> Option<()> {
+        let suite = self
+            .side
+            .connection()?
+            .negotiated_cipher_suite()?
+            .suite()
+            .into();
+        let FirstSecrets { client, server, .. } = *self.secrets.take()?;
+        let layer = match self.side {
+            Side::Client(_) => RecordLayer::new(suite, client, server, true)?,
+            _ => RecordLayer::new(suite, server, client, false)?,
+        };
+        let extracted = match std::mem::replace(&mut self.side, Side::Detached(Box::new(layer))) {
+            Side::Client(connection) => connection.dangerous_into_kernel_connection().ok()?.0,
+            Side::Server(connection) => connection.dangerous_into_kernel_connection().ok()?.0,
+            Side::Detached(_) => return None,
+        };
+        match &mut self.side {
+            Side::Detached(layer) => layer.continue_after(&extracted),
+            Side::Client(_) | Side::Server(_) => None,
+        }
+    }
+
+    /// Returns what another process needs to [`resume`](Session::resume) it; `None` unless it is
+    /// detached and between two messages.
+    #[must_use]
+    pub fn state(&self) -> Option<SessionState<'_>> {
+        match &self.side {
+            Side::Detached(layer) => layer.state(&self.partial),
+            Side::Client(_) | Side::Server(_) => None,
         }
     }
 
@@ -295,11 +398,7 @@ impl Session {
     /// Whether both ends have agreed on HTTP/2 (ALPN).
     #[must_use]
     pub fn is_http2(&self) -> bool {
-        let protocol = match &self.side {
-            Side::Client(connection) => connection.alpn_protocol(),
-            Side::Server(connection) => connection.alpn_protocol(),
-        };
-        protocol == Some(b"h2")
+        self.side.connection().and_then(CommonState::alpn_protocol) == Some(b"h2")
     }
 
     /// Processes received bytes, which are overwritten. The first call for a connection to a
@@ -313,7 +412,17 @@ impl Session {
         now: Duration,
         output: &mut impl Output,
     ) -> Result<(), TlsError> {
-        call::at(now, || self.receive_records(bytes, output))
+        call::at(now, || {
+            self.receive_records(bytes, output)?;
+            if let Some((client, server)) = call::take_secrets() {
+                self.secrets = Some(Box::new(FirstSecrets {
+                    client,
+                    server,
+                    other_records: 0,
+                }));
+            }
+            Ok(())
+        })
     }
 
     fn receive_records(
@@ -397,6 +506,7 @@ impl Session {
         // rustls remembers positions in these bytes, and panics if they are missing.
         let partial = &mut self.partial[..];
         let (discard, sealed) = match &mut self.side {
+            Side::Detached(layer) => (0, layer.seal(fragment, room).ok_or(TlsError::KeysExhausted)),
             Side::Client(connection) => {
                 seal(connection.process_tls_records(partial), fragment, room)
             }
@@ -411,16 +521,26 @@ impl Session {
     /// Processes the complete records in `bytes`; returns the number of bytes used.
     fn process(&mut self, bytes: &mut [u8], output: &mut impl Output) -> Result<usize, TlsError> {
         let mut used = 0;
+        if let Some(secrets) = &mut self.secrets {
+            secrets.other_records += count_records(bytes);
+        }
         loop {
             let (discard, step) = self.side.step(&mut bytes[used..], output);
             used += discard;
             match step {
                 Ok(Step::Again) => {}
+                Ok(Step::Plain) => {
+                    if let Some(secrets) = &mut self.secrets {
+                        secrets.other_records = secrets.other_records.saturating_sub(1);
+                    }
+                }
                 Ok(Step::Closed) => self.closed = true,
                 Ok(Step::Wait | Step::Established) => {
                     if matches!(step, Ok(Step::Established)) && !self.established {
                         self.establish();
                     }
+                    self.secrets
+                        .take_if(|secrets| secrets.other_records > OTHER_RECORDS_MAX);
                     // Bytes after a close_notify are ignored.
                     return Ok(if self.closed { bytes.len() } else { used });
                 }
@@ -459,20 +579,37 @@ impl Session {
 
 /// Returns the number of bytes that complete the record at the start of `partial`, or its header.
 fn missing(partial: &[u8]) -> usize {
-    const HEADER: usize = 5;
-    let length = match partial {
-        [_, _, _, high, low, ..] => HEADER + usize::from(u16::from_be_bytes([*high, *low])),
-        _ => HEADER,
-    };
-    length.saturating_sub(partial.len()).max(1)
+    record_length(partial).saturating_sub(partial.len()).max(1)
+}
+
+/// Returns the length of the record at the start of `bytes`, as far as these show it.
+fn record_length(bytes: &[u8]) -> usize {
+    match bytes {
+        [_, _, _, high, low, ..] => HEADER_BYTES + usize::from(u16::from_be_bytes([*high, *low])),
+        _ => HEADER_BYTES,
+    }
+}
+
+/// Returns the number of complete records in `bytes`.
+fn count_records(bytes: &[u8]) -> usize {
+    std::iter::successors(Some(bytes), |rest| rest.get(record_length(rest)..)).count() - 1
 }
 
 impl Side {
+    fn connection(&self) -> Option<&CommonState> {
+        match self {
+            Side::Client(connection) => Some(connection),
+            Side::Server(connection) => Some(connection),
+            Side::Detached(_) => None,
+        }
+    }
+
     /// Whether the next step writes something.
     fn has_output(&self) -> bool {
         match self {
             Side::Client(connection) => connection.wants_write(),
             Side::Server(connection) => connection.wants_write(),
+            Side::Detached(_) => false,
         }
     }
 
@@ -484,6 +621,11 @@ impl Side {
         match self {
             Side::Client(connection) => step(connection.process_tls_records(bytes), output),
             Side::Server(connection) => step(connection.process_tls_records(bytes), output),
+            Side::Detached(layer) => match layer.receive(bytes, output) {
+                Ok(used @ 1..) if layer.is_closed() => (used, Ok(Step::Closed)),
+                Ok(used) => (used, Ok(Step::Wait)),
+                Err(error) => (0, Err(error)),
+            },
         }
     }
 }
@@ -526,7 +668,7 @@ fn step<Data>(
                     Err(error) => return (discard, Err(error)),
                 }
             }
-            Step::Again
+            Step::Plain
         }
         ConnectionState::EncodeTlsData(mut data) => {
             let room = match data.encode(&mut []) {

@@ -17,6 +17,7 @@ use weir_fixtures::certificates::{
 
 use super::*;
 
+mod detached;
 mod listeners;
 mod others;
 

@@ -18,6 +18,7 @@ use weir_base::time::ticks::TICK_MILLIS;
 use weir_link::carrying::StayReason;
 use weir_link::carrying::record::{RelayRecord, RequestRecord, SideRecord, StartupRecord};
 use weir_runtime::driver::Driver;
+use weir_tls::Session;
 
 use super::clean_end::WebSocket;
 use super::startup::{StartupState, backend_connected};
@@ -27,6 +28,7 @@ use crate::context::WorkerContext;
 use crate::exchange::carried::{TunnelPlace, describe_request};
 use crate::transport::clock::StartTime;
 use crate::transport::peer::Arrival;
+use crate::transport::tls::carried::resume_session;
 use crate::transport::{Role, Roles};
 use crate::upstreams::carried::{NamedBackends, describe_placement, resume_attempt};
 use crate::upstreams::placement::PinnedTable;
@@ -87,24 +89,42 @@ impl<D: Driver> RelayCarrier<'_, D> {
     /// Stops reading from both sides. Returns true once all that was read has been forwarded.
     pub(crate) fn come_to_rest(&mut self, open: OpenRelay) -> bool {
         // The receive of the backend is the newer one, which the kernel finds sooner.
-        self.cx.conns.come_to_rest(open.upstream) & self.cx.conns.come_to_rest(open.client)
+        let conns = &mut self.cx.conns;
+        if !(conns.come_to_rest(open.upstream) & conns.come_to_rest(open.client)) {
+            return false;
+        }
+        for key in [open.client, open.upstream] {
+            if let Some(mut tls) = conns.tls_conn(key) {
+                tls.detach();
+            }
+        }
+        conns.is_flushed(open.client) && conns.is_flushed(open.upstream)
     }
 
-    /// Returns the record of a relay at rest.
+    /// Returns the record of a relay at rest, and appends the secrets of its TLS.
     ///
     /// # Errors
-    /// If its listener was removed.
-    pub(crate) fn describe(&mut self, open: OpenRelay) -> Result<RelayRecord, StayReason> {
+    /// If its listener was removed, or a peer is in the middle of a handshake message.
+    pub(crate) fn describe(
+        &mut self,
+        open: OpenRelay,
+        secrets: &mut Vec<u8>,
+    ) -> Result<RelayRecord, StayReason> {
         let relay = self.relays.at_mut(open.id).ok_or(StayReason::NotOpen)?;
         let cx = &mut *self.cx;
-        let mut side = |key, is_client| SideRecord {
-            bytes_received: cx.conns.relay_side(key).map_or(0, |side| side.bytes),
-            frames: relay
-                .frames(is_client)
-                .map(|frames| frames.to_bytes().into()),
+        let mut side = |key, is_client| {
+            let tls = cx.conns.tls_socket(key);
+            let tls = tls.map(|tls| tls.describe(secrets).ok_or(StayReason::SlowReader));
+            Ok(SideRecord {
+                bytes_received: cx.conns.relay_side(key).map_or(0, |side| side.bytes),
+                frames: relay
+                    .frames(is_client)
+                    .map(|frames| frames.to_bytes().into()),
+                tls: tls.transpose()?,
+            })
         };
-        let client = side(open.client, true);
-        let backend = side(open.upstream, false);
+        let client = side(open.client, true)?;
+        let backend = side(open.upstream, false)?;
         let (queue, site, request) = match &relay.origin {
             Origin::Tunnel(upgraded) => {
                 let exchange = &upgraded.exchange;
@@ -195,6 +215,7 @@ impl<D: Driver> RelayCarrier<'_, D> {
     pub(crate) fn adopt(
         &mut self,
         record: &RelayRecord,
+        mut secrets: &[u8],
         sockets: Vec<OwnedFd>,
         backends: &mut NamedBackends,
     ) -> Result<OpenRelay, StayReason> {
@@ -214,6 +235,8 @@ impl<D: Driver> RelayCarrier<'_, D> {
             .listener(listener.slot)
             .ok_or(StayReason::UnknownListener)?;
         let (placement, backend) = backends.place(&record.placement, &table, &cx.stateful)?;
+        let client_tls = read_session(&record.client, &mut secrets, true)?;
+        let backend_tls = read_session(&record.backend, &mut secrets, false)?;
         let started = StartTime::before(cx.conns.clock.now, record.age_micros);
         let idle = (record.idle_timeout_millis / TICK_MILLIS).try_into();
         let mut upstream = None;
@@ -225,11 +248,12 @@ impl<D: Driver> RelayCarrier<'_, D> {
             backend_side.bytes = record.backend.bytes_received;
             let client = cx
                 .conns
-                .add_offered(client_socket, Role::Relay(client_side));
-            upstream = Some(
-                cx.conns
-                    .add_offered(backend_socket, Role::Relay(backend_side)),
-            );
+                .add_offered(client_socket, client_tls, Role::Relay(client_side));
+            upstream = Some(cx.conns.add_offered(
+                backend_socket,
+                backend_tls,
+                Role::Relay(backend_side),
+            ));
             Relay {
                 client,
                 accepted_by: listener.slot,
@@ -381,6 +405,16 @@ fn read_frames(record: &RelayRecord) -> Result<Option<WebSocket>, StayReason> {
         *frames = frames.continue_at(position).ok_or(StayReason::Unreadable)?;
     }
     Ok(Some(websocket))
+}
+
+fn read_session(
+    side: &SideRecord,
+    secrets: &mut &[u8],
+    is_client: bool,
+) -> Result<Option<Session>, StayReason> {
+    let tls = side.tls.as_ref();
+    tls.map(|tls| resume_session(tls, secrets, is_client).ok_or(StayReason::Unreadable))
+        .transpose()
 }
 
 fn read_name(

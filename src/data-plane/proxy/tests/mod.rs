@@ -15,6 +15,7 @@ mod auto_limit;
 mod batches;
 mod bodies;
 mod buffering;
+mod carrying;
 mod changes;
 pub(crate) mod checker;
 mod clean_ends;

@@ -7,9 +7,11 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use weir_base::slab::Key;
 use weir_link::carrying::StayReason;
 use weir_runtime::driver::{Driver, Readiness};
+use weir_tls::Session;
 
 use super::conn::{Conn, ConnState, NEVER, Next, SendingHalf, Transport};
 use super::role::Role;
+use super::tls::TlsSocket;
 use super::transfer::Splice;
 use super::{Connections, SOCKET_BYTES};
 
@@ -112,7 +114,7 @@ impl<D: Driver> Connections<D> {
         }
         match &conn.transport {
             Transport::Socket(_) => Ok(()),
-            Transport::Tls(_) => Err(StayReason::Tls),
+            Transport::Tls(tls) => tls.check_carriable(),
             Transport::Stream(_) | Transport::Sink => Err(StayReason::Http),
         }
     }
@@ -149,12 +151,21 @@ impl<D: Driver> Connections<D> {
     }
 
     /// Adds a connection that another process has offered, in the state of [`Self::lend`].
-    pub(crate) fn add_offered(&mut self, socket: OwnedFd, role: Role) -> Key {
+    pub(crate) fn add_offered(
+        &mut self,
+        socket: OwnedFd,
+        session: Option<Session>,
+        role: Role,
+    ) -> Key {
+        let transport = match session {
+            Some(session) => Transport::Tls(TlsSocket::resumed(socket, session)),
+            None => Transport::Socket(socket),
+        };
         self.driver.buffers().charge(SOCKET_BYTES);
         self.conns.insert_with(|_| Conn {
             state: ConnState::Lent,
             established: true,
-            ..Conn::new(Transport::Socket(socket), role)
+            ..Conn::new(transport, role)
         })
     }
 

@@ -49,7 +49,8 @@ pub enum StayReason {
     Certificate = 10,
     Overload = 11,
     Replaced = 12,
-    Tls = 13,
+    Tls12 = 13,
+    NoSecrets = 14,
 }
 
 impl StayReason {
@@ -69,7 +70,8 @@ impl StayReason {
             StayReason::Certificate => "client certificate not accepted",
             StayReason::Overload => "new process short of descriptors or memory",
             StayReason::Replaced => "new process stopping or replaced",
-            StayReason::Tls => "TLS",
+            StayReason::Tls12 => "TLS 1.2",
+            StayReason::NoSecrets => "TLS secrets not kept",
         }
     }
 }

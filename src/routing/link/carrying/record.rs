@@ -1,12 +1,15 @@
 //! The description of a connection for another process, which may have another version of weir.
 //!
-//! A record is [`RECORD_VERSION`] and a protobuf message with its length. It refers to everything
-//! by name, and has durations instead of times. A reader ignores fields that it does not know, so
-//! a field that it must not ignore needs a new version.
+//! A record is [`RECORD_VERSION`], a protobuf message with its length, and the secrets of TLS. These
+//! are no part of the message, because its copies could not be wiped.
+//!
+//! The message refers to everything by name, and has durations instead of times. A reader ignores
+//! fields that it does not know, so a field that it must not ignore needs a new version.
 
 use std::collections::BTreeMap;
 
 use prost::{Message, Oneof};
+use zeroize::Zeroizing;
 
 pub const RECORD_VERSION: u8 = 1;
 
@@ -70,6 +73,30 @@ pub struct SideRecord {
     /// The position in the frames that it sends, if it is a WebSocket.
     #[prost(bytes = "vec", optional, tag = "2")]
     pub frames: Option<Vec<u8>>,
+    #[prost(message, optional, tag = "3")]
+    pub tls: Option<TlsRecord>,
+}
+
+/// A session of TLS 1.3. Each has 48 bytes of the secrets for sending, and then 48 for receiving.
+/// Those of the client's side come first.
+#[derive(Clone, PartialEq, Message)]
+pub struct TlsRecord {
+    #[prost(uint32, tag = "1")]
+    pub suite: u32,
+    #[prost(uint64, tag = "2")]
+    pub records_sent: u64,
+    #[prost(uint64, tag = "3")]
+    pub records_received: u64,
+    #[prost(bool, tag = "4")]
+    pub owes_key_update: bool,
+    /// The beginning of the next record that it receives.
+    #[prost(bytes = "vec", tag = "5")]
+    pub partial: Vec<u8>,
+    /// The name that a client has asked for, and the certificates that it has sent.
+    #[prost(string, optional, tag = "6")]
+    pub server_name: Option<String>,
+    #[prost(bytes = "vec", repeated, tag = "7")]
+    pub certificates: Vec<Vec<u8>>,
 }
 
 /// The backend of a connection, and the keys that have led there.
@@ -175,20 +202,19 @@ pub struct RequestRecord {
 
 impl ConnectionRecord {
     #[must_use]
-    pub fn to_bytes(self) -> Vec<u8> {
+    pub fn into_bytes(self, secrets: &[u8]) -> Zeroizing<Vec<u8>> {
         let envelope = RecordEnvelope {
             connection: Some(self),
         };
         let message = envelope.encode_length_delimited_to_vec();
-        [&[RECORD_VERSION], &message[..]].concat()
+        Zeroizing::new([&[RECORD_VERSION], &message[..], secrets].concat())
     }
 
-    /// Reads a record; `None` if it is invalid, or of an unknown version or kind.
+    /// Returns a record and its secrets; `None` if it is invalid, or of an unknown version or kind.
     #[must_use]
-    pub fn read(bytes: &[u8]) -> Option<ConnectionRecord> {
-        let message = bytes.strip_prefix(&[RECORD_VERSION])?;
-        RecordEnvelope::decode_length_delimited(message)
-            .ok()?
-            .connection
+    pub fn read(bytes: &[u8]) -> Option<(ConnectionRecord, &[u8])> {
+        let mut rest = bytes.strip_prefix(&[RECORD_VERSION])?;
+        let envelope = RecordEnvelope::decode_length_delimited(&mut rest).ok()?;
+        Some((envelope.connection?, rest))
     }
 }

@@ -110,7 +110,10 @@ impl<'g> TlsOfGroup<'g> {
             .as_ref()
             .and_then(|file| files.identities.get(file));
         let ca_bundles = files.ca_bundles.get(&tls.ca_file);
-        let client = ClientTls::new(tls, ca_bundles, identity.map(AsRef::as_ref));
+        let mut client = ClientTls::new(tls, ca_bundles, identity.map(AsRef::as_ref));
+        if shared.keeps_secrets {
+            client.keep_secrets();
+        }
         let (client, http1_client) = match protocol {
             GroupProtocol::Http1 => (client, None),
             GroupProtocol::Http2 => (

@@ -297,6 +297,18 @@ impl<D: Driver> TlsConn<'_, D> {
         }
     }
 
+    /// Detaches the session from rustls, and sends what that has held back.
+    pub(crate) fn detach(&mut self) {
+        if let State::Open(session) = &mut self.tls.state {
+            session.detach(&mut Sink::new(
+                self.driver,
+                self.queues,
+                &mut self.tls.records,
+            ));
+        }
+        self.flush();
+    }
+
     /// Sends the waiting records, unless the kernel is still sending earlier ones.
     pub(crate) fn flush(&mut self) {
         self.transmit(Completion::AtOnce);

@@ -7,6 +7,7 @@
 //! Handshakes take a thousand times as long as other events. So their bytes wait in a queue
 //! ([`TlsQueues`]), which is served after everything else.
 
+pub(crate) mod carried;
 mod conn;
 mod failure;
 mod handshakes;

@@ -17,6 +17,7 @@ use weir_runtime::driver::Driver;
 
 use super::{CarryContext, WORK_TIME};
 use crate::tcp::carried::OpenRelay;
+use crate::transport::tls::carried::room_for_secrets;
 use crate::transport::{ConnectionWalk, Role};
 use crate::worker::data_plane::DataPlane;
 
@@ -196,11 +197,14 @@ impl Giver {
         if !relays.come_to_rest(open) {
             return Err(StayReason::SlowReader);
         }
-        let record = ConnectionRecord::Relay(relays.describe(open)?).to_bytes();
+        let mut secrets = room_for_secrets();
+        let record = ConnectionRecord::Relay(relays.describe(open, &mut secrets)?);
         let conns = &relays.cx.conns;
         let sockets = conns.socket(open.client).zip(conns.socket(open.upstream));
         let (client, upstream) = sockets.ok_or(StayReason::NotOpen)?;
-        let sent = target.channel.send(&record, &[client, upstream]);
+        let sent = target
+            .channel
+            .send(&record.into_bytes(&secrets), &[client, upstream]);
         sent.map_err(|error| match error {
             Errno::AGAIN => StayReason::SlowReader,
             Errno::CONNRESET | Errno::PIPE => StayReason::Replaced,

@@ -9,6 +9,7 @@ use weir_link::carrying::{
     ACCEPTED, CarryChannel, ChannelInput, OFFERS_MAX, PACKET_BYTES_MAX, StayReason,
 };
 use weir_runtime::driver::Driver;
+use zeroize::{Zeroize as _, Zeroizing};
 
 use super::{CarryContext, WORK_TIME};
 use crate::upstreams::carried::NamedBackends;
@@ -17,7 +18,7 @@ use crate::worker::eviction::relieve_pressure;
 #[derive(Default)]
 pub(super) struct Taker {
     sources: Vec<OfferSource>,
-    buffer: Vec<u8>,
+    buffer: Zeroizing<Vec<u8>>,
     backends: NamedBackends,
 }
 
@@ -56,9 +57,15 @@ impl Taker {
             let is_open = loop {
                 let taken = match source.channel.receive(&mut self.buffer) {
                     ChannelInput::Packet(length, sockets) => {
-                        take(context, &self.buffer[..length], sockets, &mut self.backends)
+                        let packet = &mut self.buffer[..length];
+                        let taken = take(context, packet, sockets, &mut self.backends);
+                        packet.zeroize();
+                        taken
                     }
-                    ChannelInput::Truncated(_) => Err(StayReason::Overload),
+                    ChannelInput::Truncated(length) => {
+                        self.buffer[..length].zeroize();
+                        Err(StayReason::Overload)
+                    }
                     ChannelInput::Empty => break true,
                     ChannelInput::Closed => break false,
                 };
@@ -126,8 +133,10 @@ fn take<D: Driver>(
         return Err(StayReason::Overload);
     }
     match ConnectionRecord::read(bytes).ok_or(StayReason::Unreadable)? {
-        ConnectionRecord::Relay(record) => {
-            let open = context.relays().adopt(&record, sockets, backends)?;
+        (ConnectionRecord::Relay(record), secrets) => {
+            let open = context
+                .relays()
+                .adopt(&record, secrets, sockets, backends)?;
             context.use_relay(open);
         }
     }
