@@ -212,8 +212,6 @@ name = "g"
 backends = ["127.0.0.1:{backend}"]
 source = ["{source}"]
 timeouts = {{ connect = "60s" }}
-requests_max = 1000000
-breaker = {{ connections_max = 1000000 }}
 """
 HAPROXY = """global
     nbthread 1

@@ -1,6 +1,7 @@
 /* The scene of benches/million: backends, a crowd of clients, one weir, and a probe.
  *
- * usage: scene guest|direct WEIR CONFIG http|tcp CONNECTIONS ASKING DESCRIPTORS upgrade|stop|leave
+ * usage: scene guest|direct WEIR CONFIG http|tcp CONNECTIONS ASKING DESCRIPTORS
+ *              upgrade|carry|stop|leave
  *
  * This is the first process of a guest, or of namespaces for processes and network, so everything
  * ends with it. It prints a line of JSON for each phase. */
@@ -188,6 +189,19 @@ static bool has_crowd(void) {
 
 static bool has_few_descriptors(void) { return descriptors() <= FEW; }
 
+static bool is_carrying(void) { return descriptors() < 2 * connections; }
+
+/* Watches the process that has taken over from now on. */
+static void follow_upgrade(void) {
+    char path[64];
+    for (weir = crowd + 1;; weir++) {
+        require(weir < crowd + 10000, "no new process");
+        snprintf(path, sizeof path, "/proc/%d/status", weir);
+        if (bytes_in(path, "Tgid:") / 1024 == weir && descriptors() > 0) break;
+    }
+    require(!clock_getcpuclockid(weir, &weir_clock), "the clock of the new process");
+}
+
 static bool never(void) { return false; }
 
 /* Sends probes until `is_over` or for `seconds`, and prints what they saw. */
@@ -274,6 +288,14 @@ int main(int count, char **arguments) {
         kill(crowd, SIGKILL);
         watch(last, has_few_descriptors, 3600);
         watch("afterwards", never, 15 + connections / 50000);
+        finish(0);
+    }
+    if (!strcmp(last, "carry")) {
+        kill(weir, SIGUSR2);
+        watch("takeover", is_carrying, 600);
+        watch(last, has_few_descriptors, 3600);
+        follow_upgrade();
+        watch("afterwards", never, 2);
         finish(0);
     }
     if (is_tcp) sleep(60); /* relays count as long from then on */

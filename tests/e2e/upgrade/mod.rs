@@ -1,6 +1,7 @@
 //! Upgrades under load: no connection is refused, no request fails, and no acknowledged change is
 //! lost.
 
+mod carrying;
 mod container;
 mod failing;
 mod handing;

@@ -113,8 +113,8 @@ impl<D: Driver> RelayCarrier<'_, D> {
         let relay = self.relays.at_mut(open.id).ok_or(StayReason::NotOpen)?;
         let cx = &mut *self.cx;
         let mut side = |key, is_client| {
-            let tls = cx.conns.tls_socket(key);
-            let tls = tls.map(|tls| tls.describe(secrets).ok_or(StayReason::SlowReader));
+            let socket = cx.conns.tls_socket(key);
+            let tls = socket.map(|tls| tls.describe(secrets).ok_or(StayReason::SlowReader));
             Ok(SideRecord {
                 bytes_received: cx.conns.relay_side(key).map_or(0, |side| side.bytes),
                 frames: relay
@@ -228,8 +228,7 @@ impl<D: Driver> RelayCarrier<'_, D> {
             return Err(StayReason::Unreadable);
         };
         let websocket = read_frames(record)?;
-        let table = cx.pressure.table().map(PinnedTable::clone);
-        let table = table.ok_or(StayReason::UnknownListener)?;
+        let table = PinnedTable::clone(cx.pressure.table().ok_or(StayReason::UnknownListener)?);
         let (listener, site) = find_site(record, cx.listeners.all_current())?;
         let listener = table
             .listener(listener.slot)
@@ -389,8 +388,8 @@ fn find_site<'l>(
     let Some(name) = &record.site else {
         return Ok((listener, None));
     };
-    let site = listener.index.names.get(name.as_str());
-    let site = *site.ok_or(StayReason::UnknownListener)?;
+    let position = listener.index.names.get(name.as_str());
+    let site = *position.ok_or(StayReason::UnknownListener)?;
     let route = listener.sites[site as usize].rest;
     Ok((listener, Some(RoutePosition { site, route })))
 }

@@ -24,6 +24,11 @@ use crate::transport::clock::Clock;
 use crate::transport::conn::{ConnState, PendingOps, Transport};
 use crate::transport::{Connections, Role, SendQueue, UNEXPECTED_PROXY_HEADER};
 
+/// Lets any test run on the record layer of carried connections. A release build does not have it.
+#[cfg(debug_assertions)]
+static DETACHES_AT_ONCE: std::sync::LazyLock<bool> =
+    std::sync::LazyLock::new(|| std::env::var_os("WEIR_DETACH_TLS").is_some());
+
 /// A connection with TLS, borrowed from [`Connections`] with all that its operations need.
 pub(crate) struct TlsConn<'a, D> {
     key: Key,
@@ -172,6 +177,10 @@ impl<D: Driver> TlsConn<'_, D> {
         let was_established = session.is_established();
         let mut sink = Sink::new(self.driver, self.queues, &mut self.tls.records);
         let result = session.receive(records, self.clock.now.unix_time(), &mut sink);
+        #[cfg(debug_assertions)]
+        if *DETACHES_AT_ONCE && result.is_ok() && !session.is_http2() {
+            session.detach(&mut sink);
+        }
         let progress = TlsProgress {
             established: session.is_established() && !was_established,
             failed: result.is_err(),
