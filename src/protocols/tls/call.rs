@@ -1,8 +1,8 @@
 //! Values that one call into rustls shares with the callbacks that it makes.
 //!
 //! rustls passes no argument of ours to its clock, its key log or a key exchange group, so these
-//! values are thread-local. A worker interleaves the handshakes of many clients, so none may outlive
-//! its call: [`at`] is the only function that creates them, and it removes them again.
+//! values are thread-local. A worker interleaves the handshakes of many clients, so none may
+//! outlive its call: [`at`] is the only function that creates them, and it removes them again.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -17,7 +17,9 @@ const CLIENT_SECRET: &str = "CLIENT_TRAFFIC_SECRET_0";
 const SERVER_SECRET: &str = "SERVER_TRAFFIC_SECRET_0";
 
 thread_local! {
-    static SECRETS: Cell<LoggedSecrets> = const { Cell::new(LoggedSecrets { client: None, server: None }) };
+    static SECRETS: Cell<LoggedSecrets> = const {
+        Cell::new(LoggedSecrets { client: None, server: None })
+    };
     static CALL: Cell<Option<CallValues>> = const { Cell::new(None) };
 }
 

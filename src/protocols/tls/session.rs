@@ -224,7 +224,7 @@ pub struct Session {
     secrets: Option<Box<FirstSecrets>>,
 }
 
-/// The traffic secrets of a handshake. The keys that rustls gives out cannot be updated without them.
+/// The traffic secrets of a handshake. Updating the keys that rustls gives out needs them.
 struct FirstSecrets {
     client: TrafficSecret,
     server: TrafficSecret,

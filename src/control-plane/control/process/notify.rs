@@ -17,6 +17,8 @@ const KEEP_ALIVES: u32 = 3;
 /// The connection to the supervisor, if there is one.
 pub(crate) struct Notifier {
     listens: bool,
+    /// True if systemd was notified of a reload that has not finished.
+    pub(crate) is_reloading: bool,
     watchdog: Option<Watchdog>,
 }
 
@@ -38,6 +40,7 @@ impl Notifier {
         };
         Notifier {
             listens: wanted,
+            is_reloading: false,
             watchdog: every.map(|limit| Watchdog::new(limit, Instant::now())),
         }
     }

@@ -141,7 +141,6 @@ pub(crate) async fn start(
         carrying,
         notifier: Notifier::new(setup.signals),
         on_ready: setup.on_ready,
-        reloading: false,
         serves: false,
         drain_at: None,
         ending: None,

@@ -74,8 +74,6 @@ pub(crate) struct Supervisor {
     pub(crate) carrying: Carrying,
     pub(crate) notifier: Notifier,
     pub(crate) on_ready: Option<Box<dyn FnOnce(ReadyNode)>>,
-    /// True if systemd was notified of a reload that has not finished.
-    pub(crate) reloading: bool,
     /// True once every worker has started to serve.
     pub(crate) serves: bool,
     /// The end of `[shutdown] delay`, while that runs.
@@ -133,8 +131,8 @@ impl Supervisor {
                 }
             }
         }
-        if self.reloading && !self.changes.is_reloading() {
-            self.reloading = false;
+        if self.notifier.is_reloading && !self.changes.is_reloading() {
+            self.notifier.is_reloading = false;
             self.notifier.ready(self.handle.snapshot().epoch);
         }
         let progress = self.tables.borrow_mut().receive();
@@ -189,7 +187,7 @@ impl Supervisor {
             ControlSignal::Reload => {
                 self.reopen_logs();
                 if self.ending.is_none() {
-                    self.reloading = true;
+                    self.notifier.is_reloading = true;
                     self.notifier.reloading();
                     self.changes.request_reload();
                 }

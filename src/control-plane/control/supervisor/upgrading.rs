@@ -518,7 +518,7 @@ impl Supervisor {
         self.handle.holds().set_role(ReportingRole::Replaced);
         self.handle.writers().given(&outbox);
         // The new process reads the file again if that is due.
-        self.reloading = false;
+        self.notifier.is_reloading = false;
         self.notifier.end_watchdog();
         self.services.leave_to_successor();
         self.handle.health().continue_alone();

@@ -22,7 +22,6 @@
 mod attempts;
 pub(super) mod body_key;
 mod buffered_request;
-pub(super) mod carried;
 mod compressed_body;
 pub(super) mod detached;
 pub(super) mod encoders;
@@ -33,7 +32,7 @@ pub(super) mod flow;
 pub(super) mod grpc;
 mod info;
 mod limits;
-mod log;
+pub(super) mod log;
 mod original;
 mod persistence;
 pub(super) mod question;

@@ -25,7 +25,7 @@ use super::startup::{StartupState, backend_connected};
 use super::tunnel::UpgradedRequest;
 use super::{ConnectionName, Origin, Relay, RelayId, RelaySide, Relays, verification};
 use crate::context::WorkerContext;
-use crate::exchange::carried::{TunnelPlace, describe_request};
+use crate::exchange::log::carried::{TunnelPlace, describe_request};
 use crate::transport::clock::StartTime;
 use crate::transport::peer::Arrival;
 use crate::transport::tls::carried::resume_session;
@@ -240,19 +240,12 @@ impl<D: Driver> RelayCarrier<'_, D> {
         let idle = (record.idle_timeout_millis / TICK_MILLIS).try_into();
         let mut upstream = None;
         let id = RelayId(self.relays.0.insert_with(|key| {
-            let mut client_side = RelaySide::client(RelayId(key));
-            let mut backend_side = RelaySide::upstream(RelayId(key), None);
-            client_side.bytes = record.client.bytes_received;
-            client_side.queue = WaitTotal::from(record);
-            backend_side.bytes = record.backend.bytes_received;
-            let client = cx
-                .conns
-                .add_offered(client_socket, client_tls, Role::Relay(client_side));
-            upstream = Some(cx.conns.add_offered(
-                backend_socket,
-                backend_tls,
-                Role::Relay(backend_side),
-            ));
+            let (of_client, of_backend) = read_roles(record, RelayId(key));
+            let client = cx.conns.add_offered(client_socket, client_tls, of_client);
+            upstream = Some(
+                cx.conns
+                    .add_offered(backend_socket, backend_tls, of_backend),
+            );
             Relay {
                 client,
                 accepted_by: listener.slot,
@@ -266,11 +259,8 @@ impl<D: Driver> RelayCarrier<'_, D> {
                 end: None,
             }
         }));
-        let (relay, upstream) = self
-            .relays
-            .at_mut(id)
-            .zip(upstream)
-            .expect("it was just added");
+        let added = self.relays.at_mut(id).zip(upstream);
+        let (relay, upstream) = added.expect("it was just added");
         let client = relay.client;
         cx.listeners.adopted(listener.slot);
         cx.conns.set_peer(client, address);
@@ -309,6 +299,16 @@ impl<D: Driver> RelayCarrier<'_, D> {
         let checked = count_at_backend(relay, cx, record, backend, upstream);
         checked.inspect_err(|_| self.release(open)).map(|()| open)
     }
+}
+
+/// Returns the roles of the client's connection and of the backend's.
+fn read_roles(record: &RelayRecord, id: RelayId) -> (Role, Role) {
+    let mut client = RelaySide::client(id);
+    let mut backend = RelaySide::upstream(id, None);
+    client.bytes = record.client.bytes_received;
+    client.queue = WaitTotal::from(record);
+    backend.bytes = record.backend.bytes_received;
+    (Role::Relay(client), Role::Relay(backend))
 }
 
 /// Counts a relay that was offered at its backend, and checks that it may stay there.

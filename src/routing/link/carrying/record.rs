@@ -1,7 +1,7 @@
 //! The description of a connection for another process, which may have another version of weir.
 //!
-//! A record is [`RECORD_VERSION`], a protobuf message with its length, and the secrets of TLS. These
-//! are no part of the message, because its copies could not be wiped.
+//! A record is [`RECORD_VERSION`], a protobuf message with its length, and the secrets of TLS.
+//! These are no part of the message, because its copies could not be wiped.
 //!
 //! The message refers to everything by name, and has durations instead of times. A reader ignores
 //! fields that it does not know, so a field that it must not ignore needs a new version.

@@ -28,7 +28,7 @@ const REST_WITHIN: u64 = 100_000;
 const PAUSE_MIN: u64 = 250_000;
 const PAUSE_MAX: u64 = 16_000_000;
 
-pub(super) struct Giver {
+pub(super) struct OfferGiver {
     /// The channel whose turn it is comes first.
     targets: VecDeque<OfferTarget>,
     /// `None` between two rounds.
@@ -58,13 +58,16 @@ struct CarryRound {
     ordered: BTreeSet<Key>,
 }
 
-impl Giver {
-    pub(super) fn new(channels: Vec<CarryChannel>, progress: Arc<Mutex<CarryProgress>>) -> Giver {
+impl OfferGiver {
+    pub(super) fn new(
+        channels: Vec<CarryChannel>,
+        progress: Arc<Mutex<CarryProgress>>,
+    ) -> OfferGiver {
         let targets = channels.into_iter().map(|channel| OfferTarget {
             channel,
             offered: VecDeque::new(),
         });
-        Giver {
+        OfferGiver {
             targets: targets.collect(),
             round: None,
             resting: VecDeque::new(),
@@ -298,7 +301,7 @@ impl Giver {
     }
 }
 
-impl Drop for Giver {
+impl Drop for OfferGiver {
     fn drop(&mut self) {
         let mut progress = self.progress.lock();
         progress.waiting = 0;

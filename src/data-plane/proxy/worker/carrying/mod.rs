@@ -11,8 +11,8 @@ use weir_link::carrying::CarryOrder;
 use weir_runtime::driver::Driver;
 use weir_runtime::kick::Kick;
 
-use self::giving::Giver;
-use self::taking::Taker;
+use self::giving::OfferGiver;
+use self::taking::OfferTaker;
 use super::closing::ClosingQueue;
 use super::data_plane::DataPlane;
 use super::leases::LeaseWatch;
@@ -27,8 +27,8 @@ const LOOK_EVERY: u64 = 100_000;
 pub(super) struct Carrier {
     /// Wakes this worker.
     kick: Kick,
-    giver: Option<Box<Giver>>,
-    taker: Option<Box<Taker>>,
+    giver: Option<Box<OfferGiver>>,
+    taker: Option<Box<OfferTaker>>,
     /// The time at which the channels are read next, and that at which there is other work.
     next_look: u64,
     next_task: u64,
@@ -73,7 +73,7 @@ impl Carrier {
         }
         match order {
             CarryOrder::Give(channels, progress) => {
-                self.giver = Some(Box::new(Giver::new(channels, progress)));
+                self.giver = Some(Box::new(OfferGiver::new(channels, progress)));
             }
             CarryOrder::Take(channels) => self.taker.get_or_insert_default().add(channels),
         }
@@ -87,7 +87,7 @@ impl Carrier {
         }
     }
 
-    /// Closes all channels without a further reply, because the connections of this worker are gone.
+    /// Closes all channels without a further reply, because this worker has no connections left.
     pub(super) fn cancel(&mut self) {
         self.giver = None;
         self.taker = None;

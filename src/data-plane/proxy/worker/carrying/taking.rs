@@ -16,7 +16,7 @@ use crate::upstreams::carried::NamedBackends;
 use crate::worker::eviction::relieve_pressure;
 
 #[derive(Default)]
-pub(super) struct Taker {
+pub(super) struct OfferTaker {
     sources: Vec<OfferSource>,
     buffer: Zeroizing<Vec<u8>>,
     backends: NamedBackends,
@@ -29,7 +29,7 @@ struct OfferSource {
     replies: Vec<u8>,
 }
 
-impl Taker {
+impl OfferTaker {
     pub(super) fn add(&mut self, channels: Vec<CarryChannel>) {
         self.buffer.resize(PACKET_BYTES_MAX, 0);
         self.sources
@@ -102,7 +102,7 @@ impl OfferSource {
         }
     }
 
-    /// Declines as many offers as can be on their way. Without a reply, their connections would end.
+    /// Declines all offers that can be on their way. Without a reply, their connections would end.
     fn close(mut self) {
         self.channel.close_input();
         self.replies

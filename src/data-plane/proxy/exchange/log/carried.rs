@@ -7,7 +7,7 @@ use weir_link::carrying::record::{RelayRecord, RequestRecord};
 use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::{Readers, SiteLog};
 
-use super::Exchange;
+use crate::exchange::Exchange;
 use crate::upstreams::placement::{PinnedTable, Placement};
 
 /// Returns the record of an upgraded request, whose tunnel has this placement.

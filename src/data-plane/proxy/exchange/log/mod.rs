@@ -1,5 +1,7 @@
 //! What is kept of a request for operators: its access log record, and its label in lists.
 
+pub(crate) mod carried;
+
 use std::net::SocketAddr;
 
 use weir_http::RequestHead;
