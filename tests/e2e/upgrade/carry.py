@@ -29,7 +29,9 @@ from pathlib import Path
 
 PATIENCE = 120
 BACKEND, SECURE_BACKEND = 9000, 9001
-REQUEST = b"GET /chat HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+REQUEST = (
+    b"GET /chat HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+)
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
 BULK = random.randbytes(1 << 20)
 MESSAGES_PER_SECOND = 1000
@@ -76,7 +78,10 @@ class Weir:
         self.configure()
         Path("weir.log").touch()
         self.pid = start(f"{binary} run -c weir.toml 2>>weir.log").pid
-        wait_until("weir serves", lambda: "error" in self.log() or succeeds(f"{binary} ctl status | grep -q serving"))
+        wait_until(
+            "weir serves",
+            lambda: "error" in self.log() or succeeds(f"{binary} ctl status | grep -q serving"),
+        )
 
     def configure(self):
         Path("weir.toml").write_text(f"""
@@ -102,7 +107,9 @@ class Weir:
         self.generation += 1
         self.configure()
         os.kill(old, signal.SIGUSR2)
-        wait_until("a new process has taken over", lambda: self.log().count("took over") == self.generation)
+        wait_until(
+            "a new process has taken over", lambda: self.log().count("took over") == self.generation
+        )
         self.pid = int(re.findall(r"took over.* new_pid=(\d+)", self.log())[-1])
         assert self.pid != old
         return old
@@ -205,7 +212,9 @@ class Acceptor:
     def serve(self):
         connection = self.socket.accept()[0]
         if self.context:
-            connection = self.context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False)
+            connection = self.context.wrap_socket(
+                connection, server_side=True, do_handshake_on_connect=False
+            )
         Echo(self.poller, connection)
 
 
@@ -256,7 +265,9 @@ class Client(Peer):
             assert data.startswith(b"HTTP/1.1 101") and data.endswith(b"\r\n\r\n"), data
             self.is_switching = False
             return
-        assert self.expected[: len(data)] == data, f"client {self.number} got other bytes: {data[:80]}"
+        assert self.expected[: len(data)] == data, (
+            f"client {self.number} got other bytes: {data[:80]}"
+        )
         del self.expected[: len(data)]
         while self.times and self.times[0][0] <= self.bytes_received:
             self.wait_max = max(self.wait_max, time.monotonic() - self.times.popleft()[1])
@@ -268,10 +279,16 @@ def crowd_objects():
         group = "secure" if number & 2 else "plain"
         text += f'[[listener]]\nname = "l{number}"\naddress = "127.0.0.1:{8000 + number}"\n'
         text += 'tls.handshake_timeout = "1m"\n' if number & 1 else ""
-        text += f'[[site]]\nname = "s{number}"\nlisteners = ["l{number}"]\n' if number & 4 else 'protocol = "tcp"\n'
+        text += (
+            f'[[site]]\nname = "s{number}"\nlisteners = ["l{number}"]\n'
+            if number & 4
+            else 'protocol = "tcp"\n'
+        )
         text += f'group = "{group}"\n'
     for name, port in ("plain", BACKEND), ("secure", SECURE_BACKEND):
-        text += f'[[group]]\nname = "{name}"\nbackends = ["127.0.0.1:{port}"]\nrequests_max = 100000\n'
+        text += (
+            f'[[group]]\nname = "{name}"\nbackends = ["127.0.0.1:{port}"]\nrequests_max = 100000\n'
+        )
         text += 'timeouts = { connect = "1m", response = "2m" }\n'
     return text + 'tls = { ca_file = "ca.pem", server_name = "localhost" }\n'
 
@@ -302,7 +319,9 @@ class Crowd:
         deadline = time.monotonic() + PATIENCE
         for client in clients:
             while (client.is_switching or client.expected) and not client.end:
-                assert time.monotonic() < deadline, f"client {client.number} lacks {len(client.expected)} bytes"
+                assert time.monotonic() < deadline, (
+                    f"client {client.number} lacks {len(client.expected)} bytes"
+                )
                 self.poller.step(0.1)
 
     def talk_during(self, work):
@@ -318,7 +337,11 @@ class Crowd:
             for turn in range(turn + 1, turn + 1 + min(due, 50)):
                 senders = [(self.talking[turn % len(self.talking)], 0)]
                 if turn % 25 == 0:
-                    senders += [(client, len(BULK)) for client in [random.choice(self.bulk)] if not client.expected]
+                    senders += [
+                        (client, len(BULK))
+                        for client in [random.choice(self.bulk)]
+                        if not client.expected
+                    ]
                     senders += [(client, len(BULK)) for client in self.stalled if not client.unsent]
                 for client, padding in senders:
                     if not client.end:
@@ -341,9 +364,13 @@ def upgrade_repeatedly(weir, arguments):
         began = time.monotonic()
         old = weir.upgrade()
         if arguments.stalled:
-            wait_until("the others have moved", lambda: descriptors(old) < 100 + 6 * arguments.stalled, 0.2)
+            wait_until(
+                "the others have moved", lambda: descriptors(old) < 100 + 6 * arguments.stalled, 0.2
+            )
             status = f"{weir.binary} ctl status | grep -q 'staying (peer does not read)'"
-            wait_until("the status shows what stays", lambda: succeeds(status) or has_ended(old), 0.5)
+            wait_until(
+                "the status shows what stays", lambda: succeeds(status) or has_ended(old), 0.5
+            )
         else:
             wait_until("the old process has ended", lambda: has_ended(old))
         took = time.monotonic() - began
@@ -373,7 +400,9 @@ def with_crowd(arguments):
     crowd.finish()
     ends = [(client.number, client.end) for client in crowd.clients if client.end]
     messages = sum(client.messages for client in crowd.clients)
-    print(f"{messages} messages, the longest wait {wait_max * 1000:.0f} ms, {len(ends)} connections lost")
+    print(
+        f"{messages} messages, the longest wait {wait_max * 1000:.0f} ms, {len(ends)} connections lost"
+    )
     if arguments.kill:
         # A second writer would have shown as other bytes, or as a record that cannot be decrypted.
         assert not [end for _, end in ends if "MAC" in end or "DECRYPT" in end], ends
@@ -394,7 +423,11 @@ def check_log(clients, upgrades):
     assert len(logged) == len(lines()) == len(clients)
     for client in clients:
         received, sent, millis = map(float, logged[client.address])
-        assert (received, sent) == (client.bytes_sent, client.bytes_received), (client.number, received, sent)
+        assert (received, sent) == (client.bytes_sent, client.bytes_received), (
+            client.number,
+            received,
+            sent,
+        )
         assert millis > 5000 * upgrades, millis
 
 
@@ -416,9 +449,7 @@ def with_programs(arguments):
     signal.alarm(2 * PATIENCE)
     start_backends()
     run("chown -R postgres .")
-    as_postgres = (
-        f"setpriv --reuid postgres --regid postgres --clear-groups {max(glob.glob('/usr/lib/postgresql/*/bin'))}"
-    )
+    as_postgres = f"setpriv --reuid postgres --regid postgres --clear-groups {max(glob.glob('/usr/lib/postgresql/*/bin'))}"
     run(f"{as_postgres}/initdb --no-sync -A trust data")
     start(f"{as_postgres}/postgres -D data -p 5441 -k '' -c fsync=off -c log_min_messages=panic")
     Path("broker.conf").write_text("listener 1891\nallow_anonymous true\nlog_dest none\n")
@@ -472,16 +503,30 @@ def with_programs(arguments):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("weir", type=os.path.abspath)
     parser.add_argument("--connections", type=int, default=9000)
     parser.add_argument("--upgrades", type=int, default=10)
-    parser.add_argument("--stalled", type=int, default=0, help="so many clients read nothing until the end")
-    parser.add_argument("--kill", choices=["old", "new"], help="kill this process while connections move")
-    parser.add_argument("--programs", action="store_true", help="use real clients and servers instead")
-    parser.add_argument("--untimed", action="store_true", help="permit waits over 200 ms, and old processes over 10 s")
+    parser.add_argument(
+        "--stalled", type=int, default=0, help="so many clients read nothing until the end"
+    )
+    parser.add_argument(
+        "--kill", choices=["old", "new"], help="kill this process while connections move"
+    )
+    parser.add_argument(
+        "--programs", action="store_true", help="use real clients and servers instead"
+    )
+    parser.add_argument(
+        "--untimed",
+        action="store_true",
+        help="permit waits over 200 ms, and old processes over 10 s",
+    )
     arguments = parser.parse_args()
-    assert os.getpid() == 1, "it needs namespaces of its own, whose end stops all processes: see --help"
+    assert os.getpid() == 1, (
+        "it needs namespaces of its own, whose end stops all processes: see --help"
+    )
     run("ip link set lo up")
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
@@ -491,7 +536,9 @@ def main():
         request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
         run(f"{request} -keyout ca.key -out ca.pem -subj /CN=ca")
         issue = f"{request} -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE"
-        run(f"{issue} -keyout site.key -out site.pem -subj /CN=site -addext subjectAltName=DNS:localhost")
+        run(
+            f"{issue} -keyout site.key -out site.pem -subj /CN=site -addext subjectAltName=DNS:localhost"
+        )
         try:
             (with_programs if arguments.programs else with_crowd)(arguments)
         finally:
