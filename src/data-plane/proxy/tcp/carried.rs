@@ -21,7 +21,7 @@ use weir_runtime::driver::Driver;
 use weir_tls::Session;
 
 use super::clean_end::WebSocket;
-use super::startup::{StartupState, backend_connected};
+use super::startup::{StartupState, backend_connected, free_startup};
 use super::tunnel::UpgradedRequest;
 use super::{ConnectionName, Origin, Relay, RelayId, RelaySide, Relays, verification};
 use crate::context::WorkerContext;
@@ -347,6 +347,7 @@ fn count_at_backend<D: Driver>(
         side.hold(permits);
     }
     backend_connected(relay, cx);
+    free_startup(relay);
     // It is counted first, so that a failover either waits for it or is seen here.
     if relay.placement.is_at_inactive_backend() {
         return Err(StayReason::Failover);
