@@ -79,6 +79,17 @@ fn keys_that_cannot_work_with_udp_are_rejected() {
 }
 
 #[test]
+fn forged_datagrams_cannot_use_up_a_limit_of_tcp() {
+    let tcp = "[[listener]]\nname = 'tcp'\naddress = '0.0.0.0:53'\n\
+               protocol = 'tcp'\ngroup = 'app'\n";
+    for limit in ["requests_max = 50", "breaker = {}"] {
+        let alone = udp("group = 'app'") + limit;
+        sound(&alone);
+        assert_rejected(&format!("{tcp}{alone}"), "serves both UDP and TCP");
+    }
+}
+
+#[test]
 fn listener_that_would_reflect_gets_a_warning() {
     let warns = |keys: &str| {
         let text = udp(&format!("group = 'app'\n{keys}")).replace("127.0.0.1:53", "0.0.0.0:53");

@@ -1,6 +1,6 @@
 //! Checks the groups to which connections are relayed against what their listener knows of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::index::site_destinations;
 use super::shard_chains::KeyProvider;
@@ -38,13 +38,15 @@ pub(crate) fn find(config: &Config) -> Option<UnfitGroup> {
             .any(|listener| listener.protocol == protocol)
     };
     let has_postgresql = has(Protocol::Postgresql);
+    let has_udp = has(Protocol::Udp);
     let may_be_unfit = |group: &GroupConfig| {
         has_postgresql && group.tls.is_some()
             || startup_protocol(group).is_some()
             || group.connects_as_client()
+            || has_udp && shared_limit(group).is_some()
     };
     let checks_sites = config.groups.iter().any(|group| may_be_unfit(group));
-    if !checks_sites && !has(Protocol::Udp) {
+    if !checks_sites && !has_udp {
         return None;
     }
     let mut entrances = Vec::new();
@@ -61,6 +63,7 @@ pub(crate) fn find(config: &Config) -> Option<UnfitGroup> {
         }
     }
     let mut seen = BTreeSet::new();
+    let mut serves_udp = BTreeMap::new();
     for (listener, provider, mut next) in entrances {
         while let Some(destination) = next.pop() {
             if !seen.insert((provider, destination)) {
@@ -73,8 +76,12 @@ pub(crate) fn find(config: &Config) -> Option<UnfitGroup> {
                     rule.and_then(|rule| rule_problem(rule, provider))
                 }
                 DestinationRef::Group(group) => {
+                    let is_udp = provider.protocol.is_udp();
+                    let is_mixed = *serves_udp.entry(group).or_insert(is_udp) != is_udp;
                     let group = config.groups.get(group.0);
-                    group.and_then(|group| problem(group, provider))
+                    group
+                        .and_then(|group| problem(group, provider))
+                        .or_else(|| mixing_problem(group.filter(|_| is_mixed)?))
                 }
             };
             if let Some((what, fix)) = found {
@@ -129,6 +136,28 @@ fn problem(group: &GroupConfig, provider: KeyProvider) -> Option<(String, &'stat
     let (lack, fix) = provider.lacks_startup(startup_protocol(group)?)?;
     let what = format!("leads to group {name}, whose hash_on is not available {lack}");
     Some((what, fix))
+}
+
+/// Returns why a group cannot serve both UDP and other protocols.
+fn mixing_problem(group: &GroupConfig) -> Option<(String, &'static str)> {
+    let what = format!(
+        "leads to group {}, which serves both UDP and TCP, so forged datagrams could use its {} \
+         to keep out the clients of TCP",
+        group.name,
+        shared_limit(group)?
+    );
+    Some((what, "give the udp listener a group of its own"))
+}
+
+/// Returns a setting by which some clients of a group can keep out the others.
+fn shared_limit(group: &GroupConfig) -> Option<&'static str> {
+    let of_backends = group.backends.iter().find_map(|backend| {
+        let requests = backend.requests_max.map(|_| "requests_max");
+        requests.or(backend.connections_max.map(|_| "connections_max"))
+    });
+    of_backends
+        .or(group.requests_max.is_some().then_some("requests_max"))
+        .or(group.breaker.is_some().then_some("breaker"))
 }
 
 fn setting_without_udp(group: &GroupConfig) -> Option<&'static str> {
