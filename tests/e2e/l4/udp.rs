@@ -3,6 +3,8 @@
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
+use socket2::{Domain, Socket, Type};
+
 use crate::support::{Backend, Proxy, Settings, closed_port, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -205,6 +207,60 @@ fn flow_follows_its_shard_key_if_the_rule_closes_connections() {
         client.send("next", proxy.address());
         new.discard() > 0
     });
+}
+
+#[test]
+fn flow_is_listed_and_closed_like_a_connection() {
+    let [client, other, backend] = [(); 3].map(|()| Endpoint::new());
+    let proxy = udp_to(&[&backend]).timeout("idle", "1h").start();
+    exchange(&client, proxy.address(), &backend, "closed");
+    let kept = exchange(&other, proxy.address(), &backend, "kept");
+    let ctl = proxy.ctl();
+    let list = ctl.run("request list --phase tunnel --listener udp --group app");
+    let address = format!("{} ", client.backend_address());
+    let row = list.lines().find(|row| row.contains(&address));
+    let id = row.expect(&list).split_whitespace().next().unwrap();
+    let closed = ctl.run(&format!("connection close {id}"));
+    assert_eq!(closed, "closed 1 connection\n");
+    wait_for_faults(&proxy, "moved", 1.0);
+    assert_eq!(exchange(&other, proxy.address(), &backend, "kept"), kept);
+}
+
+#[test]
+fn flows_leave_a_draining_backend_before_the_end_of_its_time() {
+    let backend = Endpoint::new();
+    let proxy = udp_to(&[]).member(&backend, "id = 'b1'");
+    let proxy = proxy.timeout("idle", "1h").start();
+    let clients = [(); 200].map(|()| Endpoint::new());
+    for client in &clients {
+        exchange(client, proxy.address(), &backend, "first");
+    }
+    let ctl = proxy.ctl();
+    ctl.run("backend drain app b1 --close-within 100s --force");
+    eventually("a flow has ended", || {
+        let labels = [("fault", "moved")];
+        proxy.metrics().sum("weir_listener_faults_total", &labels) > Some(0.0)
+    });
+}
+
+#[test]
+fn datagram_from_the_port_of_a_listener_starts_no_loop() {
+    let backend = Endpoint::new();
+    let settings = Settings::new().listener("one", "udp").to("app");
+    let port = closed_port();
+    let other = port.backend_address();
+    let listener = format!(
+        "[[listener]]\nname = 'other'\naddress = '{other}'\nprotocol = 'udp'\ngroup = 'app'"
+    );
+    let settings = settings.section(&listener).group("app", &[&backend]);
+    let proxy = settings.start();
+    // Without privileges, a source can be forged only by sharing its port.
+    let forger = Socket::new(Domain::IPV4, Type::DGRAM, None).unwrap();
+    forger.set_reuse_port(true).unwrap();
+    forger.bind(&other.into()).unwrap();
+    Endpoint(forger.into()).send("forged", proxy.address_of("one"));
+    wait_for_faults(&proxy, "denied", 1.0);
+    assert_eq!(backend.discard(), 0);
 }
 
 #[test]

@@ -1,11 +1,12 @@
 //! The sockets at which datagrams of clients arrive, and the rules that apply to each datagram.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
+use parking_lot::RwLock;
 use weir_balance::table::Table;
 use weir_base::datagram::DatagramPath;
 use weir_base::fault::Fault;
@@ -19,7 +20,9 @@ use super::WatchedSocket;
 use super::flow::FlowClient;
 use crate::context::WorkerContext;
 
-/// Maximum number of its own addresses that a socket remembers.
+/// The latest addresses at which datagrams have arrived whose source has the port of a wildcard
+/// listener. All workers share them, because each direction of a loop may reach another worker.
+static OWN_ADDRESSES: RwLock<VecDeque<IpAddr>> = RwLock::new(VecDeque::new());
 const OWN_ADDRESSES_MAX: usize = 64;
 
 /// The number of a listening socket, which no later one gets.
@@ -30,6 +33,8 @@ pub(super) struct EntranceId(pub(super) u32);
 pub(super) struct UdpEntrances {
     open: BTreeMap<EntranceId, UdpEntrance>,
     last: EntranceId,
+    /// The addresses to which they are bound.
+    bound: BTreeSet<SocketAddr>,
 }
 
 /// A listening socket.
@@ -39,17 +44,11 @@ pub(super) struct UdpEntrance {
     features: DatagramSocket,
     /// The datagrams that the kernel had dropped when they were last counted.
     dropped: u32,
-    /// The addresses at which datagrams have arrived whose source has the port of the listener.
-    own_addresses: VecDeque<IpAddr>,
 }
 
 impl UdpEntrances {
     pub(super) fn find(&self, id: EntranceId) -> Option<&UdpEntrance> {
         self.open.get(&id)
-    }
-
-    pub(super) fn find_mut(&mut self, id: EntranceId) -> Option<&mut UdpEntrance> {
-        self.open.get_mut(&id)
     }
 
     pub(super) fn apply_table(&mut self, table: &Table, new: Vec<ListenSocket>, set: &SocketSet) {
@@ -66,6 +65,10 @@ impl UdpEntrances {
                 tracing::error!(%error, "cannot receive datagrams at {address}");
             }
         }
+        let open = self.open.values();
+        self.bound = open
+            .filter_map(|entrance| entrance.socket.address.socket_addr())
+            .collect();
     }
 
     fn add(&mut self, socket: ListenSocket, set: &SocketSet) -> io::Result<()> {
@@ -79,10 +82,31 @@ impl UdpEntrances {
             features,
             dropped: datagrams::dropped(fd).unwrap_or(0),
             socket,
-            own_addresses: VecDeque::new(),
         };
         self.open.insert(id, entrance);
         Ok(())
+    }
+
+    /// Reports whether the response to a datagram would arrive at a udp listener again, and so
+    /// circle for ever. Between two addresses of a wildcard, the second round shows that.
+    fn would_circle(&self, path: DatagramPath) -> bool {
+        let (source, port) = (path.remote.ip(), path.remote.port());
+        let wildcard = match source {
+            IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+            IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+        };
+        if !self.bound.contains(&(wildcard, port).into()) {
+            return self.bound.contains(&path.remote);
+        }
+        let is_own = |address| OWN_ADDRESSES.read().contains(&address);
+        if let Some(local) = path.local
+            && !is_own(local)
+        {
+            let mut own = OWN_ADDRESSES.write();
+            own.truncate(OWN_ADDRESSES_MAX - 1);
+            own.push_front(local);
+        }
+        is_own(source)
     }
 
     pub(super) fn stop_reading(&self, set: &SocketSet) {
@@ -121,16 +145,17 @@ impl UdpEntrance {
 
     /// Counts a datagram, and returns its client unless it must be dropped.
     pub(super) fn admit<D: Driver>(
-        &mut self,
+        &self,
         cx: &mut WorkerContext<D>,
         table: &Table,
+        all: &UdpEntrances,
         path: DatagramPath,
         length: usize,
     ) -> Option<FlowClient> {
         let listener = table.listener(self.socket.listener)?;
         let stats = listener.stats.for_worker(cx.worker);
         stats.bytes_received.add(length as u64);
-        if path.remote.port() == 0 || self.is_from_itself(path) {
+        if path.remote.port() == 0 || all.would_circle(path) {
             stats.faults[Fault::Denied as usize].inc();
             return None;
         }
@@ -148,22 +173,6 @@ impl UdpEntrance {
             address: path.remote,
             local: path.local,
         })
-    }
-
-    /// Reports whether the response to a datagram would arrive here again, and so circle for ever.
-    /// Between two addresses of a wildcard, the second round shows that.
-    fn is_from_itself(&mut self, path: DatagramPath) -> bool {
-        if path.remote.port() != self.socket.address.port() {
-            return false;
-        }
-        let own = &mut self.own_addresses;
-        if let Some(local) = path.local
-            && !own.contains(&local)
-        {
-            own.truncate(OWN_ADDRESSES_MAX - 1);
-            own.push_front(local);
-        }
-        own.contains(&path.remote.ip())
     }
 
     /// Sends a datagram to a client, from the address that it has used. Returns false on failure.

@@ -21,11 +21,12 @@ use weir_base::id::{BackendSlot, GroupIndex, ListenerSlot, ShardIndex, WorkerId}
 use weir_base::slab::Key;
 use weir_runtime::driver::Driver;
 use weir_runtime::udp::SenderAddress;
-use weir_state::RequestSums;
+use weir_state::{RequestPhase, RequestSums};
 use weir_telemetry::access_log::frame::RecordStrings;
 use weir_telemetry::access_log::record_builder::RecordBuilder;
 use weir_telemetry::access_log::{AccessRecord, Reached};
 use weir_telemetry::outcome::Outcome;
+use weir_telemetry::top::shard_keys::RoutedKey;
 
 use super::entrance::EntranceId;
 use crate::context::WorkerContext;
@@ -66,20 +67,22 @@ pub(super) enum FlowKey {
     OneWay(BackendSlot, SenderAddress),
 }
 
-pub(super) struct UdpFlow {
+pub(crate) struct UdpFlow {
     pub(super) client: FlowClient,
     pub(super) key: Option<FlowKey>,
     pub(super) stage: FlowStage,
-    pub(super) placement: Placement,
-    pub(super) started_micros: u64,
+    pub(crate) placement: Placement,
+    pub(crate) started_micros: u64,
+    /// The time at which an operator wants it to end, or `u64::MAX`.
+    pub(super) closing_micros: u64,
     /// The time of its last datagram.
     pub(super) active_micros: u64,
     /// Its only datagram, as long as another backend may need it.
     pub(super) first: Option<Box<[u8]>>,
     bytes_received: u64,
     bytes_sent: u64,
-    /// The numbers that select a random shard.
-    chance: u64,
+    /// The number that selects a random shard.
+    pub(super) chance: u64,
     _listener_permit: Permit,
     _client_permit: Option<ClientPermit>,
     backend_permits: Option<ConnectionPermits>,
@@ -125,6 +128,7 @@ impl UdpFlow {
             stage: FlowStage::first(listener),
             placement: Placement::new(PinnedTable::clone(table)),
             started_micros: now,
+            closing_micros: u64::MAX,
             active_micros: now,
             first: None,
             bytes_received: length as u64,
@@ -141,8 +145,31 @@ impl UdpFlow {
     }
 
     /// Returns its listener in the table of its placement.
-    pub(super) fn listener(&self) -> Option<&Listener> {
+    pub(crate) fn listener(&self) -> Option<&Listener> {
         Some(self.placement.table().listener(self.client.listener)?)
+    }
+
+    pub(crate) fn client_address(&self) -> SocketAddr {
+        self.client.address
+    }
+
+    /// Returns the phase in which operators see it; none if only its socket is left.
+    pub(crate) fn phase(&self) -> Option<RequestPhase> {
+        match self.stage {
+            FlowStage::Unconfirmed | FlowStage::Established => Some(RequestPhase::Tunnel),
+            FlowStage::Awaiting | FlowStage::Late => Some(RequestPhase::Wait),
+            FlowStage::OneWay => None,
+        }
+    }
+
+    /// Returns the key by which a shard rule has routed it.
+    pub(crate) fn shard_key(&self, now: LoopTime) -> Option<RoutedKey> {
+        let Destination::Shard(first) = self.destination()? else {
+            return None;
+        };
+        let (table, view) = (self.placement.table(), self.view());
+        let found = table.follow(first, &view, now.unix_time()).ok()?;
+        Some(shard_keys::routed_key(table.shard(found.rule), &view))
     }
 
     pub(super) fn destination(&self) -> Option<Destination> {
@@ -421,12 +448,9 @@ impl UdpFlow {
         };
         cx.journal
             .count_ends(Some(self.client.address), placement, sums);
-        let table = placement.table();
         if !cx.journal.shard_keys.is_empty()
-            && let Some(Destination::Shard(first)) = self.destination()
-            && let Ok(found) = table.follow(first, &self.view(), cx.conns.clock.now.unix_time())
+            && let Some(key) = self.shard_key(cx.conns.clock.now)
         {
-            let key = shard_keys::routed_key(table.shard(found.rule), &self.view());
             shard_keys::count_one(&mut cx.journal.shard_keys, &key, placement);
         }
         if cx.journal.is_logging() {

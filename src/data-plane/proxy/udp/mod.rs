@@ -6,6 +6,7 @@
 mod entrance;
 mod flow;
 mod flows;
+mod inquiries;
 mod review;
 mod sockets;
 
@@ -21,6 +22,7 @@ use weir_runtime::driver::Driver;
 use weir_runtime::udp::SocketSet;
 
 use self::entrance::{EntranceId, UdpEntrances};
+pub(super) use self::flow::UdpFlow;
 use self::flows::Flows;
 use self::review::FlowReview;
 use self::sockets::{BackendSockets, SocketIndex};
@@ -147,12 +149,14 @@ impl UdpListeners {
                         .receive(cx, index, &self.entrances, &mut self.response);
                 }
                 WatchedSocket::Entrance(id) => {
-                    let Some(entrance) = self.entrances.find_mut(id) else {
+                    let Some(entrance) = self.entrances.find(id) else {
                         continue;
                     };
                     entrance.receive(&mut self.batch);
                     for (path, bytes) in self.batch.each() {
-                        if let Some(sender) = entrance.admit(cx, &self.table, path, bytes.len()) {
+                        let sender =
+                            entrance.admit(cx, &self.table, &self.entrances, path, bytes.len());
+                        if let Some(sender) = sender {
                             self.flows.forward(cx, &self.table, sender, bytes);
                         }
                     }

@@ -6,9 +6,11 @@
 
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::kept::KeyOwners;
+use weir_balance::route::shard::key::chance;
 use weir_balance::table::{Backend, Group, Table};
 use weir_base::fault::Fault;
 use weir_base::id::WorkerId;
+use weir_base::time::closing_window::ClosingWindow;
 use weir_config::BackendState;
 use weir_runtime::driver::Driver;
 
@@ -44,6 +46,8 @@ pub(super) struct FlowReview {
     /// The next socket, while a pass is running.
     next: Option<u32>,
     due_micros: u64,
+    /// The beginnings of the previous pass and of the latest one.
+    began_micros: [u64; 2],
     owners: KeyOwners,
 }
 
@@ -78,6 +82,7 @@ impl FlowReview {
         let first = self.next.unwrap_or_else(|| {
             let sockets = u64::from(flows.sockets.end());
             self.due_micros = now.micros + INTERVAL_MICROS.max(sockets * MICROS_PER_SOCKET);
+            self.began_micros = [self.began_micros[1], now.micros];
             flows.release_memory();
             0
         });
@@ -97,6 +102,8 @@ impl FlowReview {
             };
             let fault = if entrances.find(flow.client.entrance).is_none() {
                 Some(Fault::Shutdown)
+            } else if now.micros >= flow.closing_micros {
+                Some(Fault::Moved)
             } else if is_overdue(flow, now) {
                 // A busy worker may not have read what has arrived in time.
                 flows.receive(cx, index, entrances, buffer);
@@ -147,7 +154,21 @@ impl FlowReview {
                 Some(window) => now.unix_micros() >= window.closing_phase(found.hash.unwrap_or(0)),
             })
         });
-        has_moved_key || is_unfit(group, backend, flow.started_micros, now)
+        has_moved_key
+            || self.is_drained_now(backend, flow, now)
+            || is_unfit(group, backend, flow.started_micros, now)
+    }
+
+    /// Reports whether a flow leaves a backend that has to close its connections. Each pass draws
+    /// lots for its share of the remaining time, which spreads the flows evenly.
+    fn is_drained_now(&self, backend: &Backend, flow: &UdpFlow, now: LoopTime) -> bool {
+        let configured = backend.withdrawal.drain.close_by;
+        let Some(end) = configured.or_else(|| backend.standing.close_by()) else {
+            return false;
+        };
+        let [previous, latest] = self.began_micros;
+        let window = ClosingWindow::new(previous, end.saturating_sub(now.unix_time()));
+        window.closing_time(chance(latest, flow.chance as u32)) <= latest
     }
 }
 
@@ -214,14 +235,8 @@ fn is_routed_alike(flow: &UdpFlow, table: &Table) -> bool {
 /// Reports whether a backend must lose a flow that began at `started_micros`.
 fn is_unfit(group: &Group, backend: &Backend, started_micros: u64, now: LoopTime) -> bool {
     let standing = &backend.standing;
-    let close_by = backend
-        .withdrawal
-        .drain
-        .close_by
-        .or_else(|| standing.close_by());
     let has_failed =
         backend.is_out() || standing.is_ejected() && now.micros >= started_micros + TRIAL_MICROS;
     standing.word().state() == BackendState::Maint
-        || close_by.is_some_and(|end| now.unix_time() >= end)
         || has_failed && group.backends().iter().any(Backend::is_in_rotation)
 }

@@ -100,6 +100,10 @@ impl BackendSockets {
         Some((socket.fd.as_fd(), socket.flow.as_mut()))
     }
 
+    pub(super) fn flow(&self, index: SocketIndex) -> Option<&UdpFlow> {
+        self.entries.get(index.0 as usize)?.as_ref()?.flow.as_ref()
+    }
+
     pub(super) fn flow_mut(&mut self, index: SocketIndex) -> Option<&mut UdpFlow> {
         self.entry(index)?.flow.as_mut()
     }

@@ -41,6 +41,8 @@ pub(super) struct Inspector {
 struct ConnectionScan {
     filter: Arc<RequestFilter>,
     walk: ConnectionWalk,
+    /// The position at which the walk through the flows of udp listeners goes on.
+    next_flow: Option<u32>,
     purpose: ScanPurpose,
 }
 
@@ -91,7 +93,10 @@ impl Inspector {
         let Some(mut scan) = self.scan.take().or_else(|| self.begin(plane, carrier)) else {
             return;
         };
-        let keys = scan.walk.step(&plane.cx.conns);
+        let mut keys = scan.walk.step(&plane.cx.conns);
+        scan.next_flow = scan
+            .next_flow
+            .and_then(|first| plane.udp.as_ref()?.walk(first, &mut keys));
         match &mut scan.purpose {
             ScanPurpose::List(dump, rows_max, _) => {
                 list(plane, &keys, &scan.filter, dump, *rows_max)
@@ -108,7 +113,10 @@ impl Inspector {
                 for key in &keys {
                     let activity = Activity::for_connection(plane, *key);
                     if activity.is_some_and(|activity| activity.is_to_be_closed(&scan.filter)) {
-                        closing.order(*key, *window);
+                        let udp = plane.udp.as_mut();
+                        if !udp.is_some_and(|udp| udp.order_closing(*key, *window)) {
+                            closing.order(*key, *window);
+                        }
                         *closed += 1;
                     }
                 }
@@ -118,7 +126,7 @@ impl Inspector {
         }
         let is_ending =
             matches!(&scan.purpose, ScanPurpose::Holds(holds, _) if holds.is_ending_connections());
-        if !scan.walk.is_over() || is_ending {
+        if !scan.walk.is_over() || scan.next_flow.is_some() || is_ending {
             self.scan = Some(scan);
             return;
         }
@@ -150,9 +158,11 @@ impl Inspector {
     ) -> Option<ConnectionScan> {
         let cx = &mut plane.cx;
         let scan = |filter, purpose| {
+            let omits_flows = matches!(purpose, ScanPurpose::Forecast(..) | ScanPurpose::Holds(..));
             Some(ConnectionScan {
                 filter,
                 walk: ConnectionWalk::start(),
+                next_flow: (!omits_flows).then_some(0),
                 purpose,
             })
         };

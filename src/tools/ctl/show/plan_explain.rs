@@ -319,7 +319,7 @@ pub(super) fn explain(explanation: &Explanation) -> String {
             out.push_str("backends may read the path, the method or a header differently: 400\n")
         }
         "denied" => out.push_str(&format!(
-            "{} denies access: 403, or a reset on a tcp listener\n",
+            "{} denies access: 403, a reset on a tcp listener, or a dropped datagram\n",
             or_dash(explanation.denied_by.as_deref())
         )),
         "group" => out.extend(explanation.choice.as_ref().map(choice)),

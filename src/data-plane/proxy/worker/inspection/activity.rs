@@ -20,6 +20,7 @@ use crate::journal::rejections::{client_text, lossy};
 use crate::journal::shard_keys::count_one;
 use crate::tcp::{Origin, Relay};
 use crate::transport::Role;
+use crate::udp::UdpFlow;
 use crate::upstreams::placement::Placement;
 use crate::worker::data_plane::DataPlane;
 
@@ -34,6 +35,7 @@ pub(super) struct Activity<'p, D> {
     placement: Option<&'p Placement>,
     exchange: Option<&'p Exchange>,
     relay: Option<&'p Relay>,
+    flow: Option<&'p UdpFlow>,
 }
 
 impl<'p, D: Driver> Activity<'p, D> {
@@ -49,7 +51,15 @@ impl<'p, D: Driver> Activity<'p, D> {
             placement: None,
             exchange: None,
             relay: None,
+            flow: None,
         };
+        if let Some(flow) = plane.udp.as_ref().and_then(|udp| udp.find(key)) {
+            return Some(Activity {
+                placement: Some(&flow.placement),
+                flow: Some(flow),
+                ..idle(flow.listener()?.slot).in_phase(flow.phase()?, flow.started_micros)
+            });
+        }
         Some(match plane.cx.conns.find_role(key)? {
             Role::Client(client) if client.listener == NO_LISTENER => return None,
             Role::Client(client) => match client.exchange {
@@ -128,6 +138,7 @@ impl<'p, D: Driver> Activity<'p, D> {
             return;
         };
         let found = self.relay.and_then(|relay| relay.shard_key(self.cx));
+        let found = found.or_else(|| self.flow?.shard_key(self.cx.conns.clock.now));
         if let Some(key) = found.as_ref().or(placement.shard_key()) {
             count_one(counts, key, placement);
         }
@@ -146,6 +157,7 @@ impl<'p, D: Driver> Activity<'p, D> {
     fn client(&self) -> Option<SocketAddr> {
         self.label
             .client
+            .or(self.flow.map(UdpFlow::client_address))
             .or_else(|| self.cx.conns.address(self.key))
     }
 
@@ -157,7 +169,8 @@ impl<'p, D: Driver> Activity<'p, D> {
     }
 
     fn listener_name(&self) -> &str {
-        let listener = self.cx.listeners.listener(self.listener);
+        let listener = self.flow.and_then(UdpFlow::listener);
+        let listener = listener.or_else(|| self.cx.listeners.listener(self.listener));
         listener.map_or("", |listener| &listener.config.name)
     }
 
