@@ -216,6 +216,7 @@ impl QuicPorts {
                 listener: listener.slot,
                 address: address.into(),
                 fd,
+                has_old_flows: false,
                 quic: Some(QuicAssignment {
                     identity,
                     reader: self.reader,

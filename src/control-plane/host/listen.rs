@@ -144,6 +144,7 @@ pub fn open(
             address: bound,
             fd: Arc::new(fd),
             quic: None,
+            has_old_flows: false,
         });
     }
 }
@@ -159,6 +160,7 @@ pub fn open_udp(
     workers: usize,
     handed: Vec<OwnedFd>,
 ) -> Result<Vec<ListenSocket>, ListenError> {
+    let inherited = handed.len();
     let (address, sockets) = bind_udp(&wanted, workers, handed).map_err(|source| ListenError {
         listener: name.to_owned(),
         source: match source.kind() {
@@ -170,12 +172,16 @@ pub fn open_udp(
         },
         address: wanted.address.clone(),
     })?;
-    let sockets = sockets.into_iter().map(|fd| ListenSocket {
-        listener: wanted.slot,
-        address: address.into(),
-        fd: Arc::new(fd),
-        quic: None,
-    });
+    let sockets = sockets
+        .into_iter()
+        .enumerate()
+        .map(|(position, fd)| ListenSocket {
+            listener: wanted.slot,
+            address: address.into(),
+            fd: Arc::new(fd),
+            quic: None,
+            has_old_flows: position < inherited,
+        });
     Ok(sockets.collect())
 }
 

@@ -58,6 +58,8 @@ pub struct DrainLimits {
     /// Time for which idle client connections stay open. A request that is already on its way is
     /// still served, with `Connection: close`.
     pub drain_idle_timeout: Duration,
+    /// True if another process goes on, which may ask for the flows of udp listeners.
+    pub is_replaced: bool,
 }
 
 /// A bound and listening socket for one worker: its own (SO_REUSEPORT) or, for a unix socket, a
@@ -72,6 +74,8 @@ pub struct ListenSocket {
     pub fd: Arc<OwnedFd>,
     /// Set if it is a UDP socket for HTTP/3.
     pub quic: Option<QuicAssignment>,
+    /// True if a previous process may have flows of a udp listener at it.
+    pub has_old_flows: bool,
 }
 
 /// The place of a UDP socket among those of its address.

@@ -81,6 +81,29 @@ fn flow_keeps_its_socket_through_a_reload_and_no_datagram_is_cut() {
 }
 
 #[test]
+fn flows_keep_their_sockets_through_upgrades_that_carry_connections() {
+    let backend = Endpoint::new();
+    let clients = [(); 100].map(|()| Endpoint::new());
+    let settings = udp_to(&[&backend]).workers("2").timeout("idle", "10m");
+    let mut proxy = settings
+        .section("[upgrade]\ncarry_connections = true")
+        .start();
+    let address = proxy.address();
+    let flows = || {
+        Vec::from_iter(
+            clients
+                .iter()
+                .map(|client| exchange(client, address, &backend, "a")),
+        )
+    };
+    let before = flows();
+    for _ in 0..2 {
+        proxy.upgrade();
+        assert_eq!(flows(), before);
+    }
+}
+
+#[test]
 fn two_queries_from_one_port_get_their_own_responses_and_a_duplicate_reaches_nobody() {
     let [client, other, backend] = [(); 3].map(|()| Endpoint::new());
     let proxy = udp_to(&[&backend])

@@ -18,10 +18,6 @@ use crate::inquiries::WorkerInquiries;
 use crate::interfaces::admin_interface::ControlState;
 use crate::upgrade::UpgradeOutbox;
 
-/// Time after a takeover until the new process asks for connections. A version that fails at once
-/// takes none with it.
-const PROBATION: Duration = Duration::from_secs(5);
-
 /// Minimum times before the first line about the progress, and between two.
 const FIRST_LOG_AFTER: Duration = Duration::from_secs(1);
 const LOG_EVERY: Duration = Duration::from_secs(5);
@@ -29,12 +25,19 @@ const LOG_EVERY: Duration = Duration::from_secs(5);
 pub(crate) struct Carrying {
     workers: WorkerInquiries,
     worker_count: usize,
-    /// The time at which this process asks for the connections of its predecessors.
-    ask_at: Option<Instant>,
+    taking: TakingStage,
     /// The progress of each worker; empty until a later process has asked for connections.
     progress: Vec<Arc<Mutex<CarryProgress>>>,
     logged: CarryProgress,
     log_at: Instant,
+}
+
+/// The progress of this process in getting the connections of its predecessors.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TakingStage {
+    Due,
+    Asked,
+    Over,
 }
 
 impl Carrying {
@@ -42,25 +45,32 @@ impl Carrying {
         Carrying {
             workers: node.dump_requesters.clone(),
             worker_count: node.workers.len(),
-            ask_at: None,
+            taking: TakingStage::Over,
             progress: Vec::new(),
             logged: CarryProgress::default(),
             log_at: Instant::now(),
         }
     }
 
-    /// Begins the time after which this process, which has just taken over, asks for connections.
-    pub(super) fn begin_probation(&mut self) {
-        self.ask_at = Some(Instant::now() + PROBATION);
+    /// Records that this process has taken over, and wants the connections.
+    pub(super) fn begin_taking(&mut self) {
+        self.taking = TakingStage::Due;
     }
 
     pub(super) fn is_due(&self) -> bool {
-        self.ask_at.is_some_and(|at| at <= Instant::now())
+        self.taking == TakingStage::Due
     }
 
     pub(super) fn ask(&mut self, predecessor: &UpgradeOutbox) {
-        self.ask_at = None;
+        self.taking = TakingStage::Asked;
         predecessor.ask_for_connections(self.worker_count);
+    }
+
+    /// Tells the workers, once, to wait for no flows, because the previous process has ended.
+    pub(super) fn end_taking(&mut self) {
+        if std::mem::replace(&mut self.taking, TakingStage::Over) != TakingStage::Over {
+            self.take(0, Vec::new());
+        }
     }
 
     /// Reports whether a later process has asked for connections.

@@ -317,6 +317,7 @@ impl Supervisor {
         }
         self.tables.borrow_mut().planner.stop_listening();
         self.tables.borrow_mut().publisher.drain(DrainLimits {
+            is_replaced: false,
             within: Some(within),
             drain_idle_timeout: self.shutdown().drain_idle_timeout,
         });

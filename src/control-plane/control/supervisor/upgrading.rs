@@ -313,7 +313,9 @@ impl Supervisor {
 
     /// Asks for the connections of the old processes, if that is due.
     fn ask_for_connections(&mut self) {
-        if self.carrying.is_due()
+        if self.upgrade.predecessor.is_none() {
+            self.carrying.end_taking();
+        } else if self.carrying.is_due()
             && !self.is_busy()
             && let Some(predecessor) = self.carrying_predecessor()
         {
@@ -606,7 +608,7 @@ impl Supervisor {
             .upgrade
             .carry_connections
         {
-            self.carrying.begin_probation();
+            self.carrying.begin_taking();
         }
         if reload {
             self.changes.request_reload();
@@ -639,6 +641,7 @@ impl Supervisor {
         let idle = self.shutdown().drain_timeout;
         let within = self.changes.status.borrow().config.upgrade.drain_timeout;
         self.tables.borrow_mut().publisher.drain(DrainLimits {
+            is_replaced: true,
             within,
             drain_idle_timeout: idle,
         });

@@ -333,6 +333,7 @@ mod tests {
             Err(PublishError::NotNewer)
         );
         publisher.drain(DrainLimits {
+            is_replaced: false,
             within: Some(Duration::ZERO),
             drain_idle_timeout: Duration::ZERO,
         });

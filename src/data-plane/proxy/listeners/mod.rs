@@ -232,6 +232,7 @@ impl Listeners {
                     listener: socket.listener,
                     address: self.listener(socket.listener)?.address.clone(),
                     fd: socket.fd.clone()?,
+                    has_old_flows: false,
                     quic: None,
                 })
             })

@@ -84,7 +84,9 @@ fn carrier(world: &mut World) -> RelayCarrier<'_, SimulatedDriver> {
 
 fn offer(world: &mut World, bytes: &[u8]) -> Result<OpenRelay, StayReason> {
     let read = ConnectionRecord::read(bytes);
-    let (ConnectionRecord::Relay(record), secrets) = read.ok_or(StayReason::Unreadable)?;
+    let Some((ConnectionRecord::Relay(record), secrets)) = read else {
+        return Err(StayReason::Unreadable);
+    };
     let connect = |_| {
         carrier(world)
             .cx

@@ -117,6 +117,7 @@ pub(super) fn open(network: &mut Network, table: &Table, by_worker: &mut [Vec<Li
             listener: slot,
             address: server().into(),
             fd: Arc::clone(&network.udp.sockets[number].fd),
+            has_old_flows: false,
             quic: Some(QuicAssignment {
                 identity,
                 reader: 0,

@@ -189,6 +189,7 @@ impl World {
                 listener: open.slot,
                 address: open.address.clone(),
                 fd: Arc::new(fd),
+                has_old_flows: false,
                 quic: None,
             }
         };
@@ -221,6 +222,7 @@ impl World {
 
     pub(super) fn drain(&mut self, within: Duration, drain_idle_timeout: Duration) {
         self.control.drain(DrainLimits {
+            is_replaced: false,
             within: Some(within),
             drain_idle_timeout,
         });

@@ -115,6 +115,7 @@ impl QuicSockets {
                 listener: listener.slot,
                 address: listener.address.clone(),
                 fd: Arc::clone(&socket.fd),
+                has_old_flows: false,
                 quic: Some(socket.assignment.clone()),
             })
         })

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use weir_balance::table::Table;
 use weir_base::datagram::DatagramPath;
 use weir_base::fault::Fault;
-use weir_base::id::WorkerId;
+use weir_base::id::{ListenerSlot, WorkerId};
 use weir_link::ListenSocket;
 use weir_runtime::datagrams::{self, DatagramBatch, DatagramSocket};
 use weir_runtime::driver::Driver;
@@ -44,6 +44,8 @@ pub(super) struct UdpEntrance {
     features: DatagramSocket,
     /// The datagrams that the kernel had dropped when they were last counted.
     dropped: u32,
+    /// True until the flows of the previous process have arrived. It is not read meanwhile.
+    awaits_flows: bool,
 }
 
 impl UdpEntrances {
@@ -61,7 +63,7 @@ impl UdpEntrances {
         }
         for socket in new {
             let address = socket.address.clone();
-            if let Err(error) = self.add(socket, set) {
+            if let Err(error) = self.add(table, socket, set) {
                 tracing::error!(%error, "cannot receive datagrams at {address}");
             }
         }
@@ -71,15 +73,20 @@ impl UdpEntrances {
             .collect();
     }
 
-    fn add(&mut self, socket: ListenSocket, set: &SocketSet) -> io::Result<()> {
+    fn add(&mut self, table: &Table, socket: ListenSocket, set: &SocketSet) -> io::Result<()> {
         self.last.0 += 1;
         let id = self.last;
         let fd = socket.fd.as_fd();
         let features = DatagramSocket::for_relay(fd)?;
-        set.add(fd, WatchedSocket::Entrance(id).token())?;
+        let awaits_flows =
+            socket.has_old_flows && table.carries_connections && has_flows(table, &socket);
+        if !awaits_flows {
+            set.add(fd, WatchedSocket::Entrance(id).token())?;
+        }
         let entrance = UdpEntrance {
             id,
             features,
+            awaits_flows,
             dropped: datagrams::dropped(fd).unwrap_or(0),
             socket,
         };
@@ -109,8 +116,34 @@ impl UdpEntrances {
         is_own(source)
     }
 
-    pub(super) fn stop_reading(&self, set: &SocketSet) {
-        for entrance in self.open.values() {
+    pub(super) fn find_by_inode(&self, inode: u64) -> Option<(EntranceId, ListenerSlot)> {
+        let mut open = self.open.values();
+        let found = open.find(|entrance| entrance.inode() == Some(inode))?;
+        Some((found.id, found.socket.listener))
+    }
+
+    /// Reports whether any listener keeps flows, and does not only pass single datagrams.
+    pub(super) fn have_flows(&self, table: &Table) -> bool {
+        let mut open = self.open.values();
+        open.any(|entrance| has_flows(table, &entrance.socket))
+    }
+
+    /// Begins to read the sockets that have waited for their flows.
+    pub(super) fn read_inherited(&mut self, set: &SocketSet) {
+        for entrance in self.open.values_mut() {
+            let token = WatchedSocket::Entrance(entrance.id).token();
+            if std::mem::take(&mut entrance.awaits_flows)
+                && let Err(error) = set.add(entrance.socket.fd.as_fd(), token)
+            {
+                let address = &entrance.socket.address;
+                tracing::error!(%error, "cannot receive datagrams at {address}");
+            }
+        }
+    }
+
+    pub(super) fn stop_reading(&mut self, set: &SocketSet) {
+        for entrance in self.open.values_mut() {
+            entrance.awaits_flows = false;
             set.remove(entrance.socket.fd.as_fd());
         }
     }
@@ -133,12 +166,23 @@ impl UdpEntrances {
             listener: entrance.socket.listener,
             address: entrance.socket.address.clone(),
             fd: Arc::clone(&entrance.socket.fd),
+            has_old_flows: false,
             quic: None,
         })
     }
 }
 
+fn has_flows(table: &Table, socket: &ListenSocket) -> bool {
+    let listener = table.listener(socket.listener);
+    listener.is_some_and(|listener| listener.config.responses.is_none())
+}
+
 impl UdpEntrance {
+    /// Returns the number by which all processes know its socket.
+    pub(super) fn inode(&self) -> Option<u64> {
+        Some(rustix::fs::fstat(&self.socket.fd).ok()?.st_ino)
+    }
+
     pub(super) fn receive(&self, batch: &mut DatagramBatch) {
         batch.receive(self.socket.fd.as_fd(), &self.features);
     }

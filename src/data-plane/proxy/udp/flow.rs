@@ -31,7 +31,7 @@ use weir_telemetry::top::shard_keys::RoutedKey;
 use super::entrance::EntranceId;
 use crate::context::WorkerContext;
 use crate::journal::{record_of_connection, shard_keys};
-use crate::transport::clock::LoopTime;
+use crate::transport::clock::{LoopTime, StartTime};
 use crate::transport::is_refusal;
 use crate::upstreams::failures::NO_RESPONSE;
 use crate::upstreams::placement::{GroupAssignment, PinnedTable, Placement, PreviousOwner};
@@ -72,20 +72,20 @@ pub(crate) struct UdpFlow {
     pub(super) key: Option<FlowKey>,
     pub(super) stage: FlowStage,
     pub(crate) placement: Placement,
-    pub(crate) started_micros: u64,
+    pub(crate) started: StartTime,
     /// The time at which an operator wants it to end, or `u64::MAX`.
     pub(super) closing_micros: u64,
     /// The time of its last datagram.
     pub(super) active_micros: u64,
     /// Its only datagram, as long as another backend may need it.
     pub(super) first: Option<Box<[u8]>>,
-    bytes_received: u64,
-    bytes_sent: u64,
+    pub(super) bytes_received: u64,
+    pub(super) bytes_sent: u64,
     /// The number that selects a random shard.
     pub(super) chance: u64,
     _listener_permit: Permit,
     _client_permit: Option<ClientPermit>,
-    backend_permits: Option<ConnectionPermits>,
+    pub(super) backend_permits: Option<ConnectionPermits>,
 }
 
 /// A flow, as seen by shard rules and hashing policies.
@@ -127,7 +127,7 @@ impl UdpFlow {
             key: None,
             stage: FlowStage::first(listener),
             placement: Placement::new(PinnedTable::clone(table)),
-            started_micros: now,
+            started: now.into(),
             closing_micros: u64::MAX,
             active_micros: now,
             first: None,
@@ -420,6 +420,14 @@ impl UdpFlow {
         self.record_result(cx, result);
     }
 
+    /// Gives up its places without a line in the log.
+    pub(super) fn release(mut self, worker: WorkerId) {
+        self.end_attempt(worker);
+        if let Some(listener) = self.listener() {
+            listener.stats.for_worker(worker).connections_open.down();
+        }
+    }
+
     /// Counts and logs it as a connection.
     pub(super) fn end<D: Driver>(mut self, cx: &mut WorkerContext<D>, fault: Option<Fault>) {
         let fault = match (self.stage, fault) {
@@ -479,7 +487,13 @@ impl UdpFlow {
                 (Some(_), Some(_), _) => Reached::Response,
             },
             epoch: placement.epoch().0,
-            ..record_of_connection(listener, address, fault, self.started_micros, now)
+            ..record_of_connection(
+                listener,
+                address,
+                fault,
+                self.started.micros(),
+                self.started.shift(now),
+            )
         };
         if self.stage == FlowStage::OneWay {
             record.duration_micros = 0;

@@ -3,11 +3,13 @@
 //! Nothing is queued. A datagram for which there is no room is dropped, as in a router.
 
 use std::collections::HashMap;
+use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
 use weir_balance::failure::FailureReason;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
+use weir_link::carrying::StayReason;
 use weir_runtime::driver::Driver;
 use weir_runtime::udp;
 
@@ -264,6 +266,37 @@ impl Flows {
         if let Some(flow) = self.remove(index, cx.conns.clock.now.micros) {
             flow.end(cx, fault);
         }
+    }
+
+    /// Removes a flow whose socket has gone to another process.
+    pub(super) fn give_up(&mut self, index: SocketIndex) -> Option<UdpFlow> {
+        let flow = self.sockets.give_up(index)?;
+        self.by_key.remove(&FlowKey::Client(flow.client));
+        Some(flow)
+    }
+
+    /// Adds a flow of another process, with its socket.
+    ///
+    /// # Errors
+    /// If there is no room, or its client has begun another flow meanwhile.
+    pub(super) fn adopt<D>(
+        &mut self,
+        cx: &WorkerContext<D>,
+        mut flow: UdpFlow,
+        socket: OwnedFd,
+        is_bound: bool,
+    ) -> Result<(), StayReason> {
+        let key = FlowKey::Client(flow.client);
+        if !self.by_key.contains_key(&key)
+            && let Ok(index) = self.sockets.adopt(socket, is_bound)
+        {
+            flow.key = Some(key);
+            self.by_key.insert(key, index);
+            self.sockets.insert(index, flow);
+            return Ok(());
+        }
+        flow.release(cx.worker);
+        Err(StayReason::Overload)
     }
 
     /// Frees the memory that a flood has left.

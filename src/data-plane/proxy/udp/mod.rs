@@ -3,6 +3,7 @@
 //! All sockets are in one [`SocketSet`], for which the worker waits like for a connection. An
 //! iteration takes a bounded number of datagrams from each, so a flood delays TCP only a little.
 
+pub(super) mod carried;
 mod entrance;
 mod flow;
 mod flows;
@@ -33,6 +34,9 @@ use crate::upstreams::placement::PinnedTable;
 /// In a drain, responses are delivered for this many microseconds.
 const DRAIN_MICROS: u64 = 1_000_000;
 
+/// Microseconds for which either process of an upgrade waits for the other to carry the flows.
+const CARRY_MICROS: u64 = 5_000_000;
+
 pub(super) struct UdpListeners {
     /// The connection by which the worker waits for the set.
     watched: Key,
@@ -43,6 +47,10 @@ pub(super) struct UdpListeners {
     review: FlowReview,
     /// When the last flows end, if the worker drains.
     drain_end_micros: Option<u64>,
+    /// True while a new process may ask for the flows.
+    awaits_successor: bool,
+    /// When the inherited sockets are read even without the flows of the previous process.
+    inherited_due_micros: u64,
     ready: Vec<u64>,
     /// Datagrams from clients.
     batch: DatagramBatch,
@@ -119,6 +127,8 @@ impl UdpListeners {
             flows: Flows::new(BackendSockets::new(set, workers), watched),
             review: FlowReview::default(),
             drain_end_micros: None,
+            awaits_successor: false,
+            inherited_due_micros: cx.conns.clock.now.micros + CARRY_MICROS,
             ready: Vec::new(),
             batch: DatagramBatch::new(WHOLE_DATAGRAM_BYTES),
             response: vec![0; WHOLE_DATAGRAM_BYTES].into(),
@@ -176,6 +186,10 @@ impl UdpListeners {
         let now = cx.conns.clock.now.micros;
         if self.drain_end_micros.is_some_and(|end| now >= end) {
             self.entrances = UdpEntrances::default();
+            self.awaits_successor = false;
+        }
+        if now >= self.inherited_due_micros {
+            self.read_inherited();
         }
         if !self.review.is_due(now) {
             return;
@@ -188,15 +202,26 @@ impl UdpListeners {
             .step(cx, &self.table, flows, &self.entrances, &mut self.response);
     }
 
+    fn read_inherited(&mut self) {
+        self.inherited_due_micros = u64::MAX;
+        self.entrances.read_inherited(self.flows.sockets.set());
+    }
+
     /// Reads no more datagrams from clients. In an upgrade, the new process has the same sockets.
-    pub(super) fn drain(&mut self, now_micros: u64) {
+    pub(super) fn drain(&mut self, is_replaced: bool, now_micros: u64) {
         self.entrances.stop_reading(self.flows.sockets.set());
-        let time = if self.is_drained() { 0 } else { DRAIN_MICROS };
-        self.drain_end_micros.get_or_insert(now_micros + time);
+        self.awaits_successor = is_replaced && self.entrances.have_flows(&self.table);
+        let time = if self.awaits_successor {
+            CARRY_MICROS
+        } else {
+            DRAIN_MICROS
+        };
+        let end = self.drain_end_micros.get_or_insert(u64::MAX);
+        *end = (*end).min(now_micros + time);
     }
 
     pub(super) fn is_drained(&self) -> bool {
-        self.flows.sockets.flow_count() == 0
+        self.flows.sockets.flow_count() == 0 && !self.awaits_successor
     }
 
     pub(super) fn close_all<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {

@@ -156,7 +156,7 @@ impl FlowReview {
         });
         has_moved_key
             || self.is_drained_now(backend, flow, now)
-            || is_unfit(group, backend, flow.started_micros, now)
+            || is_unfit(group, backend, flow.started.micros(), now)
     }
 
     /// Reports whether a flow leaves a backend that has to close its connections. Each pass draws
@@ -181,7 +181,7 @@ fn is_overdue(flow: &UdpFlow, now: LoopTime) -> bool {
         idle.map_or(0, |idle| idle.duration().as_micros() as u64)
     };
     let deadline = match flow.stage {
-        FlowStage::Unconfirmed => flow.started_micros + CONFIRM_MICROS.min(idle()),
+        FlowStage::Unconfirmed => flow.started.micros() + CONFIRM_MICROS.min(idle()),
         FlowStage::Established | FlowStage::Awaiting => flow.active_micros + idle(),
         FlowStage::Late => flow.active_micros + LATE_MICROS,
         FlowStage::OneWay => flow.active_micros + CONFIRM_MICROS,
@@ -216,7 +216,7 @@ fn pass_deadline<D: Driver>(cx: &mut WorkerContext<D>, flows: &mut Flows, index:
 
 /// Reports whether a newer table has flows at this listener, admits the client, and has the same
 /// group there, or a shard rule as before.
-fn is_routed_alike(flow: &UdpFlow, table: &Table) -> bool {
+pub(super) fn is_routed_alike(flow: &UdpFlow, table: &Table) -> bool {
     let Some(listener) = table.listener(flow.client.listener) else {
         return false;
     };

@@ -175,7 +175,47 @@ impl BackendSockets {
         if !self.has_room(sender) {
             return Err(Errno::MFILE);
         }
-        let fd = udp::connect(address, sender)?;
+        self.add(udp::connect(address, sender)?, sender, address.is_ipv4())
+    }
+
+    /// Adds the socket of a flow of another process. The caller must `insert` the flow.
+    ///
+    /// # Errors
+    /// Those of the kernel, and `MFILE` beyond the allowance.
+    pub(super) fn adopt(&mut self, fd: OwnedFd, is_bound: bool) -> Result<SocketIndex, Errno> {
+        let local = SocketAddr::try_from(rustix::net::getsockname(&fd)?)?;
+        let sender = if is_bound {
+            SenderAddress::Local(local.ip())
+        } else {
+            SenderAddress::Any
+        };
+        if !self.has_room(sender) {
+            return Err(Errno::MFILE);
+        }
+        self.add(fd, sender, local.is_ipv4())
+    }
+
+    /// Reports whether a socket was bound to a source address.
+    pub(super) fn is_bound(&mut self, index: SocketIndex) -> bool {
+        self.entry(index)
+            .is_some_and(|socket| socket.sender != SenderAddress::Any)
+    }
+
+    /// Closes the descriptor of a socket that another process has now, and returns its flow.
+    pub(super) fn give_up(&mut self, index: SocketIndex) -> Option<UdpFlow> {
+        let socket = self.entries.get_mut(index.0 as usize)?.as_mut()?;
+        let flow = socket.flow.take()?;
+        self.set.remove(socket.fd.as_fd());
+        self.close(index);
+        Some(flow)
+    }
+
+    fn add(
+        &mut self,
+        fd: OwnedFd,
+        sender: SenderAddress,
+        is_ipv4: bool,
+    ) -> Result<SocketIndex, Errno> {
         let index = self
             .vacant
             .last()
@@ -190,7 +230,7 @@ impl BackendSockets {
         self.entries[index.0 as usize] = Some(BackendSocket {
             fd,
             sender,
-            is_ipv4: address.is_ipv4(),
+            is_ipv4,
             flow: None,
         });
         Ok(index)

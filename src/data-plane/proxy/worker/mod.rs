@@ -208,7 +208,7 @@ impl<D: Driver> Worker<D> {
         cx.listeners.begin_drain();
         self.closing.drain(limits, cx.conns.clock.now.micros);
         if let Some(udp) = &mut self.data_plane.udp {
-            udp.drain(cx.conns.clock.now.micros);
+            udp.drain(limits.is_replaced, cx.conns.clock.now.micros);
         }
         self.carrier.stop_taking();
         if is_first {

@@ -19,11 +19,17 @@ pub enum ConnectionRecord {
     /// It comes with the socket of the client, and then that of the backend.
     #[prost(message, tag = "1")]
     Relay(RelayRecord),
+    /// It comes with the socket to the backend.
+    #[prost(message, tag = "2")]
+    Flow(FlowRecord),
+    /// No further flow follows on this channel.
+    #[prost(message, tag = "3")]
+    EndOfFlows(()),
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct RecordEnvelope {
-    #[prost(oneof = "ConnectionRecord", tags = "1")]
+    #[prost(oneof = "ConnectionRecord", tags = "1, 2, 3")]
     connection: Option<ConnectionRecord>,
 }
 
@@ -63,6 +69,33 @@ pub struct RelayRecord {
     /// The request that has opened a tunnel.
     #[prost(message, optional, tag = "15")]
     pub request: Option<RequestRecord>,
+}
+
+/// A flow of a udp listener.
+#[derive(Clone, PartialEq, Message)]
+pub struct FlowRecord {
+    /// The inode of the socket at which the datagrams of the client arrive.
+    #[prost(uint64, tag = "1")]
+    pub listening_socket: u64,
+    #[prost(string, tag = "2")]
+    pub client_address: String,
+    /// The IP address to which the client sends.
+    #[prost(string, optional, tag = "3")]
+    pub local_address: Option<String>,
+    /// True if the group has chosen the source address of the socket to the backend.
+    #[prost(bool, tag = "4")]
+    pub is_bound: bool,
+    #[prost(uint64, tag = "5")]
+    pub age_micros: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes_received: u64,
+    #[prost(uint64, tag = "7")]
+    pub bytes_sent: u64,
+    /// The number that selects a random shard.
+    #[prost(uint64, tag = "8")]
+    pub chance: u64,
+    #[prost(message, required, tag = "9")]
+    pub placement: PlacementRecord,
 }
 
 /// One of the two connections of a relay.

@@ -177,6 +177,7 @@ impl Control {
             self.until(|side| side.workers()[0].state == WorkerState::Died);
         }
         self.side.drain(DrainLimits {
+            is_replaced: false,
             within: Some(Duration::ZERO),
             drain_idle_timeout: Duration::ZERO,
         });

@@ -1,4 +1,5 @@
-//! The old worker: brings its relays to rest and offers them, a few at a time.
+//! The old worker: offers its flows at once, and later brings its relays to rest and offers them, a
+//! few at a time.
 //!
 //! A round tries every relay once. Those that cannot go are tried again in further rounds, with
 //! longer and longer pauses between them.
@@ -21,6 +22,9 @@ use crate::transport::tls::carried::room_for_secrets;
 use crate::transport::{ConnectionWalk, Role};
 use crate::worker::data_plane::DataPlane;
 
+/// Microseconds until the first relay is offered. A version that fails at once takes none with it.
+const PROBATION: u64 = 5_000_000;
+
 /// Microseconds for which a relay is not read while it comes to rest. It then goes on as before.
 const REST_WITHIN: u64 = 100_000;
 
@@ -31,6 +35,8 @@ const PAUSE_MAX: u64 = 16_000_000;
 pub(super) struct OfferGiver {
     /// The channel whose turn it is comes first.
     targets: VecDeque<OfferTarget>,
+    /// The position of the next flow; `None` once all channels have got the end of the flows.
+    next_flow: Option<u32>,
     /// `None` between two rounds.
     round: Option<CarryRound>,
     /// The relays that are coming to rest, each with the end of its time.
@@ -45,8 +51,16 @@ pub(super) struct OfferGiver {
 /// The channel to one new worker.
 struct OfferTarget {
     channel: CarryChannel,
-    /// The relays that wait for their replies, in order.
-    offered: VecDeque<OpenRelay>,
+    /// The offers that wait for their replies, in order.
+    offered: VecDeque<PendingOffer>,
+    has_all_flows: bool,
+}
+
+#[derive(Clone, Copy)]
+enum PendingOffer {
+    EndOfFlows,
+    Flow,
+    Relay(OpenRelay),
 }
 
 struct CarryRound {
@@ -66,9 +80,11 @@ impl OfferGiver {
         let targets = channels.into_iter().map(|channel| OfferTarget {
             channel,
             offered: VecDeque::new(),
+            has_all_flows: false,
         });
         OfferGiver {
             targets: targets.collect(),
+            next_flow: Some(0),
             round: None,
             resting: VecDeque::new(),
             staying: BTreeMap::new(),
@@ -78,7 +94,7 @@ impl OfferGiver {
         }
     }
 
-    /// Returns the number of relays that are coming to rest or wait for a reply.
+    /// Returns the number of relays that are coming to rest, and of offers that wait for a reply.
     pub(super) fn moving(&self) -> usize {
         let offered = self.targets.iter().map(|target| target.offered.len());
         self.resting.len() + offered.sum::<usize>()
@@ -105,7 +121,9 @@ impl OfferGiver {
             .iter()
             .all(|target| target.channel.is_greeted());
         let mut next = u64::MAX;
-        if is_ready && !context.is_inspected {
+        if is_ready && self.next_flow.is_some() {
+            next = self.offer_flows(context);
+        } else if is_ready && !context.is_inspected {
             next = self.continue_round(context);
         }
         let first_due = self.resting.iter().map(|(_, until)| *until).min();
@@ -124,7 +142,12 @@ impl OfferGiver {
             let mut input = target.channel.receive(&mut buffer);
             while let ChannelInput::Packet(length, _) = input {
                 let count = length.min(target.offered.len());
-                for (open, &reply) in target.offered.drain(..count).zip(&buffer) {
+                for (offer, &reply) in target.offered.drain(..count).zip(&buffer) {
+                    let PendingOffer::Relay(open) = offer else {
+                        carried +=
+                            u64::from(matches!((offer, reply), (PendingOffer::Flow, ACCEPTED)));
+                        continue;
+                    };
                     if reply == ACCEPTED {
                         context.relays().release(open);
                         carried += 1;
@@ -138,13 +161,65 @@ impl OfferGiver {
             }
             let is_open = matches!(input, ChannelInput::Empty);
             if !is_open {
-                for open in target.offered.drain(..) {
-                    context.relays().abandon(open);
+                for offer in target.offered.drain(..) {
+                    if let PendingOffer::Relay(open) = offer {
+                        context.relays().abandon(open);
+                    }
                 }
             }
             is_open
         });
         self.progress.lock().carried += carried;
+    }
+
+    /// Offers the next flows, and then their end. They go to the first new worker, which has the
+    /// listening sockets of this one. Returns the time of the next step.
+    fn offer_flows<D: Driver>(&mut self, context: &mut CarryContext<'_, D>) -> u64 {
+        let now = context.now();
+        let mut room = OFFERS_MAX - self.moving();
+        let (Some(position), Some(first)) = (&mut self.next_flow, self.targets.front_mut()) else {
+            return u64::MAX;
+        };
+        if let Some(mut flows) = context.flows() {
+            while *position < flows.end() && room > 0 {
+                if let Some((record, socket)) = flows.describe(*position) {
+                    let bytes = ConnectionRecord::Flow(record).into_bytes(&[]);
+                    match first.channel.send(&bytes, &[socket]) {
+                        Ok(()) => {
+                            flows.release(*position);
+                            first.offered.push_back(PendingOffer::Flow);
+                            room -= 1;
+                        }
+                        Err(Errno::AGAIN) => break,
+                        Err(_) => {}
+                    }
+                }
+                *position += 1;
+            }
+            first.channel.wake_peer();
+            if *position < flows.end() {
+                return u64::MAX;
+            }
+            flows.finish_giving();
+        }
+        let end = ConnectionRecord::EndOfFlows(()).into_bytes(&[]);
+        let uninformed = self
+            .targets
+            .iter_mut()
+            .filter(|target| !target.has_all_flows);
+        for target in uninformed.take(room) {
+            if target.channel.send(&end, &[]).is_ok() {
+                target.has_all_flows = true;
+                target.offered.push_back(PendingOffer::EndOfFlows);
+                target.channel.wake_peer();
+            }
+        }
+        if !self.targets.iter().all(|target| target.has_all_flows) {
+            return u64::MAX;
+        }
+        self.next_flow = None;
+        self.next_round = now + PROBATION;
+        self.next_round
     }
 
     /// Offers the relays that have come to rest. Returns true if there was no time for all of them.
@@ -214,7 +289,7 @@ impl OfferGiver {
             _ => StayReason::Overload,
         })?;
         relays.lend(open);
-        target.offered.push_back(open);
+        target.offered.push_back(PendingOffer::Relay(open));
         Ok(())
     }
 

@@ -17,6 +17,7 @@ use super::closing::ClosingQueue;
 use super::data_plane::DataPlane;
 use super::leases::LeaseWatch;
 use crate::tcp::carried::{OpenRelay, RelayCarrier};
+use crate::udp::carried::FlowCarrier;
 
 /// Time for describing or adopting connections in one iteration. It is checked between two of them.
 const WORK_TIME: Duration = Duration::from_millis(2);
@@ -120,6 +121,14 @@ impl Carrier {
         {
             self.next_look = now;
         }
+        if self
+            .taker
+            .as_ref()
+            .is_some_and(|taker| taker.has_all_flows())
+            && let Some(mut flows) = context.flows()
+        {
+            flows.finish_taking();
+        }
         self.next_task = match &mut self.giver {
             Some(giver) => giver.run(context, has_input),
             None => u64::MAX,
@@ -139,6 +148,13 @@ impl<D: Driver> CarryContext<'_, D> {
             relays: &mut self.plane.relays,
             cx: &mut self.plane.cx,
         }
+    }
+
+    fn flows(&mut self) -> Option<FlowCarrier<'_, D>> {
+        Some(FlowCarrier {
+            udp: self.plane.udp.as_deref_mut()?,
+            cx: &mut self.plane.cx,
+        })
     }
 
     /// Begins to use a relay that was lent, and shows it to all that has walked past it meanwhile.

@@ -27,6 +27,7 @@ struct OfferSource {
     channel: CarryChannel,
     /// The replies that have yet to be sent.
     replies: Vec<u8>,
+    may_have_flows: bool,
 }
 
 impl OfferTaker {
@@ -36,11 +37,16 @@ impl OfferTaker {
             .extend(channels.into_iter().map(|channel| OfferSource {
                 channel,
                 replies: Vec::new(),
+                may_have_flows: true,
             }));
     }
 
     pub(super) fn is_over(&self) -> bool {
         self.sources.is_empty()
+    }
+
+    pub(super) fn has_all_flows(&self) -> bool {
+        !self.sources.iter().any(|source| source.may_have_flows)
     }
 
     pub(super) fn close(self) {
@@ -58,7 +64,7 @@ impl OfferTaker {
                 let taken = match source.channel.receive(&mut self.buffer) {
                     ChannelInput::Packet(length, sockets) => {
                         let packet = &mut self.buffer[..length];
-                        let taken = take(context, packet, sockets, &mut self.backends);
+                        let taken = take(context, packet, sockets, &mut self.backends, &mut source);
                         packet.zeroize();
                         taken
                     }
@@ -120,7 +126,26 @@ fn take<D: Driver>(
     bytes: &[u8],
     sockets: Vec<OwnedFd>,
     backends: &mut NamedBackends,
+    source: &mut OfferSource,
 ) -> Result<(), StayReason> {
+    match ConnectionRecord::read(bytes).ok_or(StayReason::Unreadable)? {
+        (ConnectionRecord::Relay(record), secrets) => {
+            check_room(context)?;
+            let open = context
+                .relays()
+                .adopt(&record, secrets, sockets, backends)?;
+            context.use_relay(open);
+        }
+        (ConnectionRecord::Flow(record), _) => {
+            let mut flows = context.flows().ok_or(StayReason::UnknownListener)?;
+            flows.adopt(&record, sockets, backends)?;
+        }
+        (ConnectionRecord::EndOfFlows(()), _) => source.may_have_flows = false,
+    }
+    Ok(())
+}
+
+fn check_room<D: Driver>(context: &mut CarryContext<'_, D>) -> Result<(), StayReason> {
     let cx = &mut context.plane.cx;
     if cx.pressure.is_room_used(cx.conns.len()) {
         relieve_pressure(cx, &mut context.plane.relays);
@@ -131,14 +156,6 @@ fn take<D: Driver>(
         || cx.pressure.admission() != Admission::Admitted
     {
         return Err(StayReason::Overload);
-    }
-    match ConnectionRecord::read(bytes).ok_or(StayReason::Unreadable)? {
-        (ConnectionRecord::Relay(record), secrets) => {
-            let open = context
-                .relays()
-                .adopt(&record, secrets, sockets, backends)?;
-            context.use_relay(open);
-        }
     }
     Ok(())
 }

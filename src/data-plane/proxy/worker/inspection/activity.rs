@@ -57,7 +57,7 @@ impl<'p, D: Driver> Activity<'p, D> {
             return Some(Activity {
                 placement: Some(&flow.placement),
                 flow: Some(flow),
-                ..idle(flow.listener()?.slot).in_phase(flow.phase()?, flow.started_micros)
+                ..idle(flow.listener()?.slot).in_phase(flow.phase()?, flow.started.micros())
             });
         }
         Some(match plane.cx.conns.find_role(key)? {
