@@ -119,9 +119,6 @@ impl<'w, D: Driver> RelayStart<'w, D> {
                     let timeout = tls.handshake_timeout.ticks();
                     cx.conns.set_deadline(relay.client, timeout);
                     cx.conns.add_tls(relay.client, hello);
-                } else if tls_reply(relay, cx, listener) == TlsReply::Decline {
-                    // The client could name any key inside, even one that is held.
-                    relays.reset(cx, self.id, Fault::Denied);
                 } else if read_client_hello(hello) == ClientHello::NeedMore {
                     relay.origin = Origin::Unrouted(received);
                 } else {
@@ -264,6 +261,24 @@ fn tls_reply<D: Driver>(relay: &Relay, cx: &WorkerContext<D>, listener: &Listene
     if listener.tls.is_some() || !listener.sites.is_empty() {
         return TlsReply::Agree;
     }
+    reply_without_site(relay, cx, listener)
+}
+
+/// Reports whether the listener's own group or rules need a key from the startup message.
+pub(super) fn needs_keys<D: Driver>(
+    relay: &Relay,
+    cx: &WorkerContext<D>,
+    listener: &Listener,
+) -> bool {
+    listener.config.protocol.has_startup()
+        && reply_without_site(relay, cx, listener) == TlsReply::Decline
+}
+
+fn reply_without_site<D: Driver>(
+    relay: &Relay,
+    cx: &WorkerContext<D>,
+    listener: &Listener,
+) -> TlsReply {
     let table = relay.placement.table();
     let now = cx.conns.clock.now.unix_time();
     let group = match listener.fallback.relay_to {

@@ -15,7 +15,7 @@ use weir_base::fault::Fault;
 use weir_base::id::{GroupIndex, ShardIndex};
 use weir_runtime::driver::Driver;
 
-use super::startup::StartupState;
+use super::startup::{StartupState, needs_keys};
 use super::view::ConnectionView;
 use super::{ConnectionName, Relay};
 use crate::context::WorkerContext;
@@ -187,6 +187,10 @@ impl<'w, D: Driver> TargetSearch<'w, D> {
         }
         if is_unread {
             return RelayTarget::Unread;
+        }
+        // Inside TLS, the client could name any key, even one that is held.
+        if site.is_none() && startup.is_none() && needs_keys(self.relay, self.cx, listener) {
+            return RelayTarget::Rejected(Fault::Denied);
         }
         match destination {
             Some(Destination::Group(group)) => RelayTarget::Group(group),

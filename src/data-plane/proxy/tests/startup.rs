@@ -63,6 +63,21 @@ fn encryption_is_declined_if_the_database_is_the_key() {
 }
 
 #[test]
+fn site_does_not_let_other_names_hide_their_database() {
+    let rule = rule("{ postgresql = 'database' }", "a")
+        + "\nmissing = { group = 'both' }\n\
+           [[site]]\nlisteners = 'web'\nhosts = 'a.test'\ngroup = 'one'";
+    let mut world = world("postgresql", &rule, "");
+    let hello = SITE.1.hello("b.test");
+    for pieces in [&[SSL_REQUEST, &hello][..], &[&hello]] {
+        assert_eq!(ending(&open(&mut world, pieces)), Some(Ending::Reset));
+    }
+    assert_eq!(world.attempts_at(1) + world.attempts_at(2), 0);
+    let named = open(&mut world, &[&SITE.1.hello("a.test")]);
+    assert_eq!(received(&named)[0], b'1');
+}
+
+#[test]
 fn backend_replies_to_the_request_for_tls_if_no_key_is_needed() {
     let mut world = world("postgresql", "group = 'one'", "");
     let client = open(&mut world, &[SSL_REQUEST]);
