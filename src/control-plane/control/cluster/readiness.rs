@@ -183,7 +183,30 @@ fn is_outnumbered<'a>(own: &NodeState, peers: impl Iterator<Item = &'a NodeState
 
 #[cfg(test)]
 mod tests {
+    use weir_base::epoch::Epoch;
+    use weir_planner::compile::plan;
+    use weir_planner::discovered::Resolved;
+    use weir_planner::registry::Registry;
+
     use super::*;
+
+    #[test]
+    fn node_without_a_file_of_networks_lacks_the_sites_that_depend_on_it() {
+        for (keys, lost) in [("", 1), ("trusted_proxies = '@list'", 2)] {
+            let text = format!(
+                "[[network]]\nname = 'list'\nfile = '/list'\n\
+                 [[listener]]\nname = 'web'\naddress = '127.0.0.1:80'\n{keys}\n\
+                 [[site]]\nname = 'a'\nhosts = 'a.test'\ngroup = 'app'\ndeny = '@list'\n\
+                 [[site]]\nname = 'b'\nhosts = 'b.test'\ngroup = 'app'\n\
+                 [[group]]\nname = 'app'\nbackends = '10.0.0.1:80'"
+            );
+            let config = weir_config::load(&text, "weir.toml").unwrap();
+            let unread = Resolved::default();
+            let table = plan(&config, &unread, Epoch(1), &mut Registry::new(1)).table;
+            let expected = Shortfall::new("cannot read a file of networks", lost, 2);
+            assert_eq!(network_shortfall(&table), expected);
+        }
+    }
 
     #[test]
     fn node_is_outnumbered_if_half_of_the_nodes_have_another_configuration() {

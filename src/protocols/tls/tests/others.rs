@@ -1,6 +1,6 @@
 //! Certificates, curves and protocols that others have.
 
-use rcgen::{BasicConstraints, IsCa};
+use rcgen::{BasicConstraints, DnType, IsCa};
 use rustls::AlertDescription;
 use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, SECP384R1, X25519};
 use weir_config::GroupTls;
@@ -169,4 +169,18 @@ fn rejected_backend_is_explained() {
     let alert = TlsError::from(Error::AlertReceived(AlertDescription::HandshakeFailure));
     let explained = alert.peer_error().unwrap().backend_problem();
     assert!(explained.contains("ECDHE") && explained.contains("P-384"));
+}
+
+#[test]
+fn certificate_with_several_common_names_has_none() {
+    let ca = Ca::new();
+    for (second_oid, expected) in [(10, "alice"), (3, "")] {
+        let issued = ca.issue_for(&[], &key(), |params| {
+            let subject = &mut params.distinguished_name;
+            subject.push(DnType::CommonName, "alice");
+            subject.push(DnType::CustomDnType(vec![2, 5, 4, second_oid]), "Users");
+        });
+        let certificate = ClientCertificate::new(&issued.der());
+        assert_eq!(&*certificate.common_name, expected);
+    }
 }
