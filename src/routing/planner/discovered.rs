@@ -45,8 +45,10 @@ pub struct FileContent {
     pub data: NetworkData,
     /// The hash of its bytes, which nodes compare.
     pub digest: u64,
-    pub bytes: usize,
-    pub ends_with_newline: bool,
+    /// The text of a list, with which its next version is compared; empty for a database.
+    pub text: Arc<String>,
+    /// The device and inode of the file.
+    pub inode: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

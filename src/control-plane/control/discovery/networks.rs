@@ -14,7 +14,7 @@ use weir_runtime::fs::files::{READ_WITHIN, read_bytes, within};
 use weir_runtime::task::spawn_blocking;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::files::{FileReading, file_version};
+use super::files::{FileReading, file_version, inode};
 
 /// Maximum size of a file. The databases of cities have up to about 130 MB.
 const BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -38,6 +38,11 @@ pub(crate) fn error(reading: &NetworkReading) -> Option<String> {
     Some(format!("{}: {why}", reading.path))
 }
 
+/// Reports whether a file is a list. Unlike a database, it has no end that shows it to be complete.
+pub(crate) fn is_list(file: &NetworkFile) -> bool {
+    matches!(file, NetworkFile::List(_))
+}
+
 /// Reads a file now. Blocks for a bounded time.
 pub(crate) fn read(file: &NetworkFile) -> NetworkReading {
     let path = file.as_ref().to_owned();
@@ -52,9 +57,10 @@ pub(crate) fn read(file: &NetworkFile) -> NetworkReading {
             Err(error) if error.raw_os_error().is_some() => None,
             _ => stamp,
         },
+        is_settled: true,
         result: bytes
             .map_err(|error| error.to_string())
-            .and_then(|bytes| parse(file, bytes)),
+            .and_then(|bytes| parse(file, bytes, inode(stamp))),
     }
 }
 
@@ -67,6 +73,7 @@ pub(crate) async fn read_all(files: Vec<NetworkFile>) -> Vec<NetworkReading> {
         readings.push(reading.unwrap_or_else(|error| FileReading {
             path,
             stamp: None,
+            is_settled: true,
             result: Err(error.to_string()),
         }));
     }
@@ -77,6 +84,12 @@ pub(crate) async fn read_all(files: Vec<NetworkFile>) -> Vec<NetworkReading> {
 pub(crate) fn follow(before: &LoadedFile, reading: &NetworkReading) -> LoadedFile {
     let file = &reading.path;
     let previous = before.content.as_ref();
+    if let Ok(next) = &reading.result
+        && !reading.is_settled
+        && !previous.is_some_and(|previous| only_adds_lines(previous, next))
+    {
+        return before.clone();
+    }
     let checked = reading.result.clone().and_then(|next| match previous {
         Some(previous) => successor(previous, next),
         None => Ok(next),
@@ -108,28 +121,38 @@ pub(crate) fn digest(files: &LoadedFiles) -> u64 {
     })
 }
 
+fn only_adds_lines(previous: &FileContent, next: &FileContent) -> bool {
+    next.text.starts_with(&**previous.text) && next.text.ends_with('\n')
+}
+
 /// Returns the content to use after `previous`, unless the `next` one looks cut off.
 fn successor(previous: &FileContent, next: FileContent) -> NetworkResult {
     if next.digest == previous.digest {
-        return Ok(previous.clone());
+        return Ok(FileContent {
+            inode: next.inode,
+            ..previous.clone()
+        });
     }
     if let (NetworkData::List(before), NetworkData::List(now)) = (&previous.data, &next.data) {
         if now.is_empty() && !before.is_empty() {
             return Err("has no networks any more".to_owned());
         }
+        let (old, new) = (previous.text.as_str(), next.text.as_str());
         // What is left of "10.1.2.0/24" may be "10.1.2.0/2".
-        if previous.ends_with_newline && !next.ends_with_newline && next.bytes < previous.bytes {
+        if old.ends_with('\n') && !new.ends_with('\n') && new.len() < old.len() {
             return Err("is shorter than before, and ends in the middle of a line".to_owned());
+        }
+        if next.inode == previous.inode && old.starts_with(new) && now != before {
+            return Err("has lost its end; if that is intended, add a comment there".to_owned());
         }
     }
     Ok(next)
 }
 
-fn parse(file: &NetworkFile, bytes: Vec<u8>) -> NetworkResult {
+fn parse(file: &NetworkFile, bytes: Vec<u8>, inode: Option<(u64, u64)>) -> NetworkResult {
+    let mut text = String::new();
     Ok(FileContent {
         digest: xxh3_64(&bytes),
-        bytes: bytes.len(),
-        ends_with_newline: bytes.ends_with(b"\n"),
         data: match file {
             NetworkFile::Countries(_) => NetworkData::Countries(CountryDatabase::new(bytes)?),
             // A process that starts cannot know whether the file has been truncated.
@@ -139,10 +162,14 @@ fn parse(file: &NetworkFile, bytes: Vec<u8>) -> NetworkResult {
                 );
             }
             NetworkFile::List(_) => {
-                let text = without_byte_order_marks(String::from_utf8_lossy(&bytes).into_owned());
+                let decoded = String::from_utf8(bytes)
+                    .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
+                text = without_byte_order_marks(decoded);
                 NetworkData::List(Arc::new(parse_networks(&text)?.into_iter().collect()))
             }
         },
+        text: Arc::new(text),
+        inode,
     })
 }
 
@@ -160,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn list_that_is_cut_inside_a_line_or_before_its_networks_changes_nothing() {
+    fn truncated_list_changes_nothing_but_a_shorter_file_replaces_it() {
         let folder = tempfile::tempdir().unwrap();
         let file = NetworkFile::List(folder.path().join("list"));
         let text = b"# bogons\r\n0.0.0.0/8 ; this network\n\n192.0.2.0/24\n";
@@ -168,10 +195,31 @@ mod tests {
         assert_eq!(good.error, None);
         for length in 0..text.len() {
             let cut = after_writing(&file, &text[..length], &good);
-            let is_shorter_list = length > 10 && text[length - 1] == b'\n';
-            assert_eq!(cut.error.is_none(), is_shorter_list, "{length}");
-            assert_eq!(cut.content == good.content, !is_shorter_list, "{length}");
+            assert!(cut.error.is_some(), "{length}");
+            assert_eq!(cut.content, good.content, "{length}");
             assert_eq!(after_writing(&file, text, &cut), good);
+        }
+        let new = folder.path().join("new");
+        fs::write(&new, text.strip_suffix(b"192.0.2.0/24\n").unwrap()).unwrap();
+        fs::rename(new, &file).unwrap();
+        assert_eq!(follow(&good, &read(&file)).error, None);
+    }
+
+    #[test]
+    fn list_that_is_being_written_can_only_gain_whole_lines() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = NetworkFile::List(folder.path().join("list"));
+        let good = after_writing(&file, b"::1\n", &LoadedFile::default());
+        for (text, is_used) in [
+            ("::2\n", false),
+            ("::1\n::2/1", false),
+            ("::1\n::2\n", true),
+        ] {
+            fs::write(&file, text).unwrap();
+            let mut reading = read(&file);
+            assert_ne!(follow(&good, &reading).content, good.content, "{text}");
+            reading.is_settled = false;
+            assert_eq!(follow(&good, &reading) != good, is_used, "{text}");
         }
     }
 

@@ -15,7 +15,7 @@ use super::blocking;
 pub const WRITING: Duration = Duration::from_millis(50);
 
 /// Interval of polling.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Maximum number of symlinks followed on the way to one file; the same as in the kernel.
 const LINKS_MAX: usize = 40;
@@ -69,6 +69,11 @@ impl PathWatch {
     /// Waits until files may have changed, and returns their names, or `None` if it may be any
     /// file. This also returns every few seconds, because some file systems send no notifications.
     pub async fn changed(&mut self) -> ChangedNames {
+        self.changed_within(LOOK_EVERY).await
+    }
+
+    /// Same as [`changed`](Self::changed), with another interval of polling.
+    pub(super) async fn changed_within(&mut self, interval: Duration) -> ChangedNames {
         tokio::select! {
             mut first = notified(&mut self.watch) => {
                 sleep(self.pause).await;
@@ -81,7 +86,7 @@ impl PathWatch {
                 }
                 first
             }
-            () = sleep(LOOK_EVERY), if self.has_paths => None,
+            () = sleep(interval), if self.has_paths => None,
         }
     }
 }

@@ -48,8 +48,8 @@ fn loaded(list: &str) -> Resolved {
         let content = Some(FileContent {
             data,
             digest: 0,
-            bytes: 0,
-            ends_with_newline: true,
+            text: Arc::default(),
+            inode: None,
         });
         Arc::make_mut(&mut resolved.networks).insert(
             file,
