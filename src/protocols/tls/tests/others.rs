@@ -172,7 +172,7 @@ fn rejected_backend_is_explained() {
 }
 
 #[test]
-fn certificate_with_several_common_names_has_none() {
+fn certificate_with_two_cns_names_no_client() {
     let ca = Ca::new();
     for (second_oid, expected) in [(10, "alice"), (3, "")] {
         let issued = ca.issue_for(&[], &key(), |params| {
