@@ -188,7 +188,8 @@ impl LoginKind {
             LoginKind::Mqtt => b"\x20\x02\0\0",
             LoginKind::Postgresql => b"R\0\0\0\x08\0\0\0\0Z\0\0\0\x05I",
             LoginKind::WebSocket => {
-                b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n"
+                b"HTTP/1.1 101 Switching Protocols\r\n\
+                  connection: upgrade\r\nupgrade: websocket\r\n\r\n"
             }
         }
     }
