@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 
-use crate::support::{Backend, Proxy, Settings, closed_port, eventually};
+use crate::support::{Backend, Proxy, Settings, Upstream, closed_port, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -319,7 +319,9 @@ fn rules_apply_to_each_datagram_and_idle_flow_is_logged() {
 #[test]
 fn wildcard_replies_from_the_address_that_was_used_and_tcp_has_the_same_port() {
     let [client, backend] = [(); 2].map(|()| Endpoint::new());
-    let settings = Settings::new().listener("tcp", "tcp").to("app");
+    let upstream = Upstream::named("ok");
+    let settings = Settings::new().listener("tcp", "tcp").to("web");
+    let settings = settings.group("web", &[&upstream]);
     let port = settings.listeners[0].port.address().port();
     let listener = format!(
         "[[listener]]\nname = 'udp'\naddress = '0.0.0.0:{port}'\nprotocol = 'udp'\n\
