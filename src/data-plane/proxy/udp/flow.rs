@@ -381,13 +381,18 @@ impl UdpFlow {
         }
     }
 
-    /// Records that the response to its request is missing.
-    pub(super) fn timed_out<D>(&mut self, cx: &mut WorkerContext<D>) {
+    /// Records that the response to its request is missing. That adds to a run of failures only
+    /// if the backend `is_silent`, and has responded to no later request: the datagrams of a lost
+    /// burst time out together, long after the backend has recovered.
+    pub(super) fn timed_out<D>(&mut self, cx: &mut WorkerContext<D>, is_silent: bool) {
         let fault = Fault::UpstreamTimeout;
         self.stage = FlowStage::Late;
         self.first = None;
         self.active_micros = cx.conns.clock.now.micros;
-        self.judge(cx, fault, ExchangeResult::NoResponse);
+        self.judge(fault, cx.conns.clock.now);
+        if is_silent {
+            self.record_result(cx, ExchangeResult::NoResponse);
+        }
         cx.upstreams
             .failures
             .add_attempt(&self.placement, fault, NO_RESPONSE);
@@ -397,7 +402,8 @@ impl UdpFlow {
     /// Records that the network has reported its backend as unreachable.
     pub(super) fn failed<D>(&mut self, cx: &mut WorkerContext<D>, error: Errno) {
         let fault = Fault::ConnectFailed;
-        self.judge(cx, fault, ExchangeResult::ConnectFailed);
+        self.judge(fault, cx.conns.clock.now);
+        self.record_result(cx, ExchangeResult::ConnectFailed);
         cx.upstreams
             .failures
             .add_error(&self.placement, fault, error);
@@ -412,12 +418,11 @@ impl UdpFlow {
         self.end_attempt(cx.worker);
     }
 
-    fn judge<D>(&mut self, cx: &mut WorkerContext<D>, fault: Fault, result: ExchangeResult) {
+    fn judge(&mut self, fault: Fault, now: LoopTime) {
         if self.placement.upstream().is_some() {
             let outcome = Outcome::new(0, Some(fault), false);
-            self.placement.judge_attempt(outcome, cx.conns.clock.now);
+            self.placement.judge_attempt(outcome, now);
         }
-        self.record_result(cx, result);
     }
 
     /// Gives up its places without a line in the log.

@@ -42,6 +42,8 @@ pub(super) struct Flows {
     by_key: HashMap<FlowKey, SocketIndex>,
     /// The sockets whose backends were found to be unreachable, and whose flows have yet to react.
     unreachable: Vec<(SocketIndex, Errno)>,
+    /// By the slot of a backend, the start of the latest request to which it has responded in time.
+    answered_micros: Vec<u64>,
     /// The number of flows so far.
     count: u32,
     watched: Key,
@@ -60,6 +62,7 @@ impl Flows {
             sockets,
             by_key: HashMap::new(),
             unreachable: Vec::new(),
+            answered_micros: Vec::new(),
             count: 0,
             watched,
         }
@@ -213,11 +216,23 @@ impl Flows {
                 }
                 FlowStage::Awaiting => {
                     flow.responded(cx);
+                    if let Some(latest) = latest_answer(&mut self.answered_micros, flow) {
+                        *latest = flow.started_micros.max(*latest);
+                    }
                     return self.end(cx, index, None);
                 }
                 FlowStage::Late => return self.end(cx, index, None),
                 FlowStage::Established | FlowStage::OneWay => {}
             }
+        }
+    }
+
+    /// Records that the response to a request is missing.
+    pub(super) fn time_out<D>(&mut self, cx: &mut WorkerContext<D>, index: SocketIndex) {
+        if let Some(flow) = self.sockets.flow_mut(index) {
+            let latest = latest_answer(&mut self.answered_micros, flow);
+            let is_silent = latest.is_none_or(|latest| *latest <= flow.started_micros);
+            flow.timed_out(cx, is_silent);
         }
     }
 
@@ -305,6 +320,13 @@ impl Flows {
             self.by_key.shrink_to_fit();
         }
     }
+}
+
+/// Returns the entry of `answered_micros` for the backend of a flow.
+fn latest_answer<'t>(times: &'t mut Vec<u64>, flow: &UdpFlow) -> Option<&'t mut u64> {
+    let slot = flow.placement.backend()?.slot.index();
+    times.resize(times.len().max(slot + 1), 0);
+    times.get_mut(slot)
 }
 
 fn report_drop<D>(cx: &mut WorkerContext<D>, client: FlowClient, reason: FailureReason) {

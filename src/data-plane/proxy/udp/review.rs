@@ -205,7 +205,7 @@ fn pass_deadline<D: Driver>(cx: &mut WorkerContext<D>, flows: &mut Flows, index:
             flow.confirm(cx);
         }
         FlowStage::Established => flows.end(cx, index, None),
-        FlowStage::Awaiting => flow.timed_out(cx),
+        FlowStage::Awaiting => flows.time_out(cx, index),
         FlowStage::Late => flows.end(cx, index, Some(Fault::UpstreamTimeout)),
         FlowStage::OneWay => {
             flow.confirm(cx);
