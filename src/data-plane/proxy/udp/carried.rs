@@ -7,6 +7,8 @@
 use std::net::SocketAddr;
 use std::os::fd::{BorrowedFd, OwnedFd};
 
+use weir_balance::backends::limit::Limited;
+use weir_balance::table::Listener;
 use weir_link::carrying::StayReason;
 use weir_link::carrying::record::FlowRecord;
 use weir_runtime::driver::Driver;
@@ -88,7 +90,14 @@ impl<D: Driver> FlowCarrier<'_, D> {
         let [socket] = sockets.try_into().or(Err(StayReason::Unreadable))?;
         let client = read_client(record, udp)?;
         let (placement, backend) = backends.place(&record.placement, &udp.table, &cx.stateful)?;
-        let mut flow = UdpFlow::new(cx, &udp.table, client, 0, 0).or(Err(StayReason::Overload))?;
+        let permit = |listener: &Listener| {
+            Ok(listener
+                .clients
+                .gate
+                .take_beyond_limit(Limited::Connections))
+        };
+        let mut flow =
+            UdpFlow::new(cx, &udp.table, client, 0, 0, permit).or(Err(StayReason::Overload))?;
         let now = cx.conns.clock.now;
         flow.stage = FlowStage::Established;
         flow.started = StartTime::before(now, record.age_micros);

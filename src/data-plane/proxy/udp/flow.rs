@@ -10,7 +10,7 @@ use weir_balance::admission::client_limits::ClientPermit;
 use weir_balance::backends::attempt::{Affinity, Attempt, AttemptGuard, ConnectionPermits};
 use weir_balance::backends::availability::{ClientMark, ExchangeResult};
 use weir_balance::backends::judgement::RequestProfile;
-use weir_balance::backends::limit::Permit;
+use weir_balance::backends::limit::{LimitReached, Permit};
 use weir_balance::backends::sticky::affinity_of_connection;
 use weir_balance::route::matcher::Destination;
 use weir_balance::route::shard::kept::KeptKeys;
@@ -83,7 +83,7 @@ pub(crate) struct UdpFlow {
     pub(super) bytes_sent: u64,
     /// The number that selects a random shard.
     pub(super) chance: u64,
-    _listener_permit: Permit,
+    listener_permit: Option<Permit>,
     _client_permit: Option<ClientPermit>,
     pub(super) backend_permits: Option<ConnectionPermits>,
 }
@@ -107,7 +107,7 @@ impl FlowStage {
 
 impl UdpFlow {
     /// Begins a flow whose first datagram has `length` bytes. `number` distinguishes flows
-    /// that begin at the same time.
+    /// that begin at the same time, and `permit` counts it for its listener.
     ///
     /// # Errors
     /// If the listener or the client has too many.
@@ -117,6 +117,7 @@ impl UdpFlow {
         client: FlowClient,
         length: usize,
         number: u32,
+        permit: impl FnOnce(&Listener) -> Result<Permit, LimitReached>,
     ) -> Result<UdpFlow, Fault> {
         let listener = table.listener(client.listener).ok_or(Fault::NoRoute)?;
         let limit = listener.clients.connections.as_ref();
@@ -135,7 +136,7 @@ impl UdpFlow {
             bytes_sent: 0,
             chance: chance(now, number),
             _client_permit: client_permit.transpose().map_err(|_| Fault::RateLimited)?,
-            _listener_permit: listener.take_connection().map_err(|_| Fault::Overload)?,
+            listener_permit: Some(permit(listener).map_err(|_| Fault::Overload)?),
             backend_permits: None,
         };
         let stats = listener.stats.for_worker(cx.worker);
@@ -423,6 +424,13 @@ impl UdpFlow {
             let outcome = Outcome::new(0, Some(fault), false);
             self.placement.judge_attempt(outcome, now);
         }
+    }
+
+    /// Leaves its slots in all limits to the process that gets the next datagram of its client.
+    pub(super) fn return_permits(&mut self) {
+        self.listener_permit = None;
+        self.backend_permits = None;
+        self.placement.return_permits();
     }
 
     /// Gives up its places without a line in the log.

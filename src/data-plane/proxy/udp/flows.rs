@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
 use weir_balance::failure::FailureReason;
+use weir_balance::table::Listener;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
 use weir_link::carrying::StayReason;
@@ -92,7 +93,14 @@ impl Flows {
             }
         }
         self.count = self.count.wrapping_add(1);
-        match UdpFlow::new(cx, table, client, bytes.len(), self.count) {
+        match UdpFlow::new(
+            cx,
+            table,
+            client,
+            bytes.len(),
+            self.count,
+            Listener::take_connection,
+        ) {
             Ok(mut flow) => match flow.route(cx.worker, cx.conns.clock.now) {
                 Ok(()) => self.dispatch(cx, flow, bytes),
                 Err(fault) => flow.end(cx, Some(fault)),

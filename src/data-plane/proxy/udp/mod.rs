@@ -211,6 +211,11 @@ impl UdpListeners {
     pub(super) fn drain(&mut self, is_replaced: bool, now_micros: u64) {
         self.entrances.stop_reading(self.flows.sockets.set());
         self.awaits_successor = is_replaced && self.entrances.have_flows(&self.table);
+        for index in (0..self.flows.sockets.end()).map(SocketIndex) {
+            if let Some(flow) = self.flows.sockets.flow_mut(index) {
+                flow.return_permits();
+            }
+        }
         let time = if self.awaits_successor {
             CARRY_MICROS
         } else {

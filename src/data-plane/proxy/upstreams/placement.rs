@@ -578,6 +578,12 @@ impl Placement {
         Some((guard.reason(), guard.take_permits()))
     }
 
+    /// Returns the permits of its group and its attempt, although that goes on.
+    pub(crate) fn return_permits(&mut self) {
+        self.attempts.leave_group();
+        self.take_permits();
+    }
+
     /// Records that the attempt at `backend` failed with `fault`, so the next one is a retry.
     pub(crate) fn failed(&mut self, backend: BackendIndex, fault: Fault) {
         self.attempts.failed(backend, fault);

@@ -562,7 +562,8 @@ impl Attempts {
         self.has_waited = true;
     }
 
-    fn leave_group(&mut self) {
+    /// Returns the permits of the group.
+    pub fn leave_group(&mut self) {
         self.permit = None;
         self.admitted = false;
         if let Some(more) = &mut self.more {
