@@ -200,7 +200,6 @@ impl OfferGiver {
             if *position < flows.end() {
                 return u64::MAX;
             }
-            flows.finish_giving();
         }
         let end = ConnectionRecord::EndOfFlows(()).into_bytes(&[]);
         let uninformed = self
@@ -214,8 +213,11 @@ impl OfferGiver {
                 target.channel.wake_peer();
             }
         }
-        if !self.targets.iter().all(|target| target.has_all_flows) {
+        if self.moving() > 0 || !self.targets.iter().all(|target| target.has_all_flows) {
             return u64::MAX;
+        }
+        if let Some(mut flows) = context.flows() {
+            flows.finish_giving();
         }
         self.next_flow = None;
         self.next_round = now + PROBATION;
