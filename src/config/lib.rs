@@ -141,6 +141,7 @@ pub use sections::tls::{CertificateField, ClientAuth, ClientAuthMode, TlsVersion
 pub use sections::{Config, Derived, is_secret};
 pub use validate::advice::advice;
 pub use validate::labels::{LabelIndex, RequiredLabels};
+pub use validate::lockouts::find_lockout;
 pub use validate::own_interfaces::{AddressRejection, ClusterAddresses, OwnInterfaces};
 pub use validate::table_space::{ALL_BACKENDS_MAX, Capacity, Shortage, TableSpace};
 pub use validate::{GROUPS_MAX, LISTENERS_MAX, SHARDS_MAX, SITES_MAX};

@@ -108,7 +108,9 @@ pub fn check(file: &Path, print: bool) -> Exit {
         return Exit::Config;
     }
     let expired = named_files::expired(&config).into_iter();
-    let others = named_files::exposed(&config).into_iter();
+    let others = named_files::exposed(&config)
+        .into_iter()
+        .chain(named_files::without_ca(&config));
     for warning in expired.chain(others).chain(directory_warnings(&config)) {
         stderr::print_line(format_args!("warning: {warning}"));
     }

@@ -100,6 +100,7 @@ pub fn advice(config: &Config) -> Vec<String> {
             .find_map(|group| config.find_loop(group)),
         redirect_hint(config),
         cookie_hint(config),
+        super::lockouts::find_lockout(config, config.sites.iter()),
         config.sites.iter().find_map(|site| site_hint(site, config)),
         hint(&php, FASTCGI),
         hint(&unbuffered, BUFFER),
@@ -230,13 +231,24 @@ fn misses_prefix(route: &RouteConfig) -> bool {
         && paths.all(|path| !path.starts_with(prefix) && !prefix.starts_with(path))
 }
 
-/// Names a site that sets a sticky cookie which browsers reject.
+/// Names a site that sets a sticky cookie which browsers reject, or never get.
 fn cookie_hint(config: &Config) -> Option<String> {
     config.sites.iter().find_map(|site| {
         let RouteAction::Group(group) = site.action.as_ref()? else {
             return None;
         };
-        let domain = config.groups[group.0].sticky.as_ref()?.domain.as_deref()?;
+        let sticky = config.groups[group.0].sticky.as_ref()?;
+        let mut removed = site.response.remove_header.iter();
+        if sticky.cookie.is_some()
+            && site.response.when.is_none()
+            && removed.any(|name| name.eq_ignore_ascii_case("set-cookie"))
+        {
+            return Some(format!(
+                "site {}: response.remove_header also removes the sticky cookie, so sessions end",
+                site.name
+            ));
+        }
+        let domain = sticky.domain.as_deref()?;
         let mut hosts = site.hosts.iter().map(ToString::to_string);
         let suffix = format!(".{}", domain.trim_start_matches('.').to_ascii_lowercase());
         let host = hosts.find(|host| !format!(".{host}").ends_with(&suffix))?;
@@ -393,6 +405,8 @@ mod tests {
         let sticky =
             "sticky = { cookie = 's', secret = 'the current secret', domain = 'b.example' }";
         assert!(advice_for("", &format!("{APP}\n{sticky}")).contains("sticky.domain"));
+        let strip = "response.remove_header = 'set-cookie'";
+        assert!(advice_for(strip, &format!("{APP}\n{sticky}")).contains("remove_header"));
         assert!(advice_for("", "backends = 'app:80'\ntls = {}").contains(TLS_TO_HTTP));
         let own = "backends = '127.0.0.1:80'";
         assert!(advice_for("", own).contains("requests loop"));

@@ -6,6 +6,7 @@ pub(crate) mod identity;
 pub(crate) mod index;
 pub(crate) mod labels;
 mod listeners;
+pub(crate) mod lockouts;
 pub(crate) mod networks;
 pub(crate) mod own_interfaces;
 pub(crate) mod rate_zones;

@@ -11,6 +11,7 @@ use rustls::server::WebPkiClientVerifier;
 use sha2::{Digest as _, Sha256};
 use x509_cert::crl::CertificateList;
 use x509_cert::der::{Decode as _, ErrorKind, Tag};
+use x509_cert::ext::pkix::BasicConstraints;
 
 use crate::certificate::read_certificates;
 use crate::server::PROVIDER;
@@ -72,6 +73,22 @@ impl CaBundle {
                 digest: Sha256::digest(text).into(),
             }),
         }
+    }
+
+    /// Reports whether all certificates in a file were issued by others and may issue none, so
+    /// that no peer can be verified with them.
+    #[must_use]
+    pub fn has_only_leaves(text: &[u8]) -> bool {
+        let is_leaf = |der: &[u8]| {
+            x509_cert::Certificate::from_der(der).is_ok_and(|parsed| {
+                let content = parsed.tbs_certificate();
+                let constraints = content.get_extension::<BasicConstraints>().ok().flatten();
+                content.subject() != content.issuer()
+                    && !constraints.is_some_and(|(_, constraints)| constraints.ca)
+            })
+        };
+        read_certificates(text)
+            .is_ok_and(|all| !all.is_empty() && all.iter().all(|der| is_leaf(der)))
     }
 
     pub(crate) fn store(&self) -> Arc<RootCertStore> {

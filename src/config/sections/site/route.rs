@@ -217,7 +217,7 @@ section! {
         /// The test, as for a header. With present = false the client must have no certificate.
         test: HeaderTest;
     }
-    then check_fingerprint
+    then check_certificate_test
 }
 
 section! {
@@ -539,11 +539,18 @@ fn check_excluded(excluded: &mut ExcludedRequests, keys: &Value<'_>, reader: &mu
 }
 
 /// Checks a fingerprint, and rewrites it without colons and in lower case.
-fn check_fingerprint(
+fn check_certificate_test(
     condition: &mut CertificateCondition,
     keys: &Value<'_>,
     reader: &mut Reader<'_>,
 ) {
+    if let HeaderTest::Value(text) | HeaderTest::Prefix(text) = &condition.test
+        && condition.field == CertificateField::Subject
+        && text.starts_with('/')
+    {
+        let fix = "write the output of openssl x509 -noout -subject -nameopt RFC2253";
+        reader.doubt(keys.place, "never matches: no subject begins with /", fix);
+    }
     let HeaderTest::Value(text) = &mut condition.test else {
         return;
     };

@@ -93,6 +93,21 @@ pub fn expired(config: &Config) -> Vec<String> {
     strings.collect()
 }
 
+/// Returns a warning for each `client_auth.ca_file` that has no CA.
+#[must_use]
+pub fn without_ca(config: &Config) -> Vec<String> {
+    let mut seen = HashSet::new();
+    let warnings = config.client_auths().filter_map(|(owner, auth)| {
+        let path = auth.ca_file.as_deref().filter(|path| seen.insert(*path))?;
+        let text = read_now(path, SECRET_BYTES_MAX).ok()?;
+        CaBundle::has_only_leaves(text.as_bytes()).then(|| {
+            let path = path.display();
+            format!("{owner}: {path} has no CA, so all clients fail; write that of their issuer")
+        })
+    });
+    warnings.collect()
+}
+
 /// Returns a warning for each file with a secret of the process that every user of this machine can
 /// read. Private keys of certificates are checked when they are read.
 #[must_use]

@@ -142,6 +142,18 @@ fn certificate_of_version_1_works_where_nobody_verifies_it() {
 }
 
 #[test]
+fn certificate_of_a_client_is_recognized_as_no_ca() {
+    let ca = Ca::new();
+    let leaf = ca.issue_for(&["a.test"], &key(), |params| {
+        params.distinguished_name.push(DnType::CommonName, "client");
+    });
+    assert!(CaBundle::has_only_leaves(leaf.certificate.as_bytes()));
+    assert!(!CaBundle::has_only_leaves(
+        (leaf.certificate + &ca.pem).as_bytes()
+    ));
+}
+
+#[test]
 fn rejected_backend_is_explained() {
     let own_ca = Ca::new();
     let mut params = CertificateParams::new(["a.test".to_owned()]).unwrap();

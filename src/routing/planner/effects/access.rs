@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use weir_base::address::Address;
-use weir_config::{Config, HostPattern, ListenerConfig, RouteConfig, SiteConfig};
+use weir_config::{
+    Config, DestinationRef, HostPattern, ListenerConfig, RouteConfig, SiteConfig, find_lockout,
+};
 
 use super::{REPORTED_MAX, unshared};
 
@@ -58,7 +60,44 @@ pub(super) fn warnings(before: &Config, after: &Config) -> Vec<String> {
         }
     }
     warnings.extend(opened_host(after, &claimed));
+    warnings.extend(new_lockout(before, after));
+    warnings.extend(changed_shard_key(before, after));
     warnings
+}
+
+/// Returns a warning if named networks now keep all clients from a site or a listener.
+fn new_lockout(before: &Config, after: &Config) -> Option<String> {
+    let are_alike = after.networks.iter().eq(before.networks.iter())
+        && after.listeners.iter().eq(before.listeners.iter());
+    let find = |config: &Config, other: &Config| {
+        find_lockout(
+            config,
+            unshared(&config.sites, are_alike.then_some(&other.sites)),
+        )
+    };
+    find(after, before).filter(|text| find(before, after).as_ref() != Some(text))
+}
+
+fn changed_shard_key(before: &Config, after: &Config) -> Option<String> {
+    let old = unshared(&before.shards, Some(&after.shards));
+    let keys: HashMap<_, _> = old.iter().map(|rule| (&rule.name, &rule.key)).collect();
+    let mut new = unshared(&after.shards, Some(&before.shards)).into_iter();
+    let rule = new.find(|rule| keys.get(&rule.name).is_some_and(|key| **key != rule.key))?;
+    Some(format!(
+        "shard rule {} has another key, so its clients may reach other groups, or be rejected",
+        rule.name
+    ))
+}
+
+/// Returns the name of the group that gets the datagrams of a udp listener.
+fn udp_group<'c>(config: &'c Config, listener: &ListenerConfig) -> Option<&'c str> {
+    match listener
+        .destination
+        .filter(|_| listener.protocol.is_udp())?
+    {
+        DestinationRef::Group(group) => Some(&config.groups[group.0].name),
+        DestinationRef::Shard(_) => None,
+    }
 }
 
 /// Returns a warning if a site takes a host from a restricted wildcard, and admits more clients to
@@ -108,13 +147,24 @@ fn listener_warnings(before: &Config, after: &Config) -> Vec<String> {
                 || old.proxy_protocol_from.is_empty() != new.proxy_protocol_from.is_empty()
             {
                 return Some(format!(
-                    "{owner} expects another protocol, so clients that do not use that one fail"
+                    "{owner} expects another protocol, so clients that lack it fail"
+                ));
+            }
+            if let Some(group) = udp_group(after, new)
+                && before.groups.iter().any(|known| *known.name == *group)
+                && before
+                    .listeners
+                    .iter()
+                    .all(|it| udp_group(before, it) != Some(group))
+            {
+                return Some(format!(
+                    "{owner} sends to group {group}, but no check shows that it serves UDP"
                 ));
             }
             if !old.trusted_proxies.is_empty() && new.trusted_proxies.is_empty() {
                 return Some(format!(
-                    "{owner} no longer has trusted_proxies, so allow, deny and limits see a proxy \
-                     instead of its clients"
+                    "{owner} no longer has trusted_proxies, so allow, deny and limits see a \
+                     proxy instead of its clients"
                 ));
             }
             opened(&owner, &listener_keys(old), &listener_keys(new))

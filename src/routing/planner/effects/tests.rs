@@ -188,6 +188,21 @@ fn change_of_the_protocol_of_a_listener_gets_a_warning() {
 }
 
 #[test]
+fn change_of_a_network_a_shard_key_or_a_udp_group_gets_a_warning() {
+    let denied = site("group = 'blue'\ndeny = '@n'\n[[network]]\nname = 'n'\naddresses = '::2'");
+    let udp = GROUPS.replace("'web',", "'web', protocol = 'udp', group = 'blue',");
+    for (before, from, to, expected) in [
+        (denied, "::2", "::/0", "keeps out all clients"),
+        (rule(&["blue"]), "'k'", "'j'", "another key"),
+        (udp, "group = 'blue'", "group = 'green'", "serves UDP"),
+    ] {
+        let warnings = effects(&before, &before.replace(from, to)).warnings;
+        assert!(warnings.concat().contains(expected), "{warnings:?}");
+        assert!(effects(&before, &before).warnings.is_empty());
+    }
+}
+
+#[test]
 fn change_that_leads_around_a_restriction_gets_a_warning() {
     let direct = site("name = 's'\nhosts = '*.a'\ngroup = 'blue'\nallow = '::1'");
     let before = direct.replace("'web',", "'web', trusted_proxies = '::2',");
