@@ -25,7 +25,7 @@ const CIPHERTEXT_BYTES_MAX: usize = FRAGMENT_BYTES_MAX + 256;
 /// Maximum number of records that a key encrypts, as in rustls (RFC 8446 section 5.5).
 const RECORDS_MAX: u64 = 1 << 24;
 
-/// Maximum number of key updates and warnings without plain bytes between them, as in rustls.
+/// Maximum number of key updates, warnings and empty records in a row, as in rustls.
 const IDLE_MESSAGES_MAX: u8 = 32;
 
 /// Maximum number of key updates that are searched for the key that rustls has.
@@ -248,6 +248,9 @@ impl RecordLayer {
         match ContentType::from(inner[end]) {
             ContentType::Handshake if !content.is_empty() => self.read_handshake(content)?,
             ContentType::Alert if !self.is_in_message() => self.read_alert(content)?,
+            ContentType::ApplicationData if !self.is_in_message() && content.is_empty() => {
+                self.count_idle_message(PeerMisbehaved::TooManyEmptyFragments)?;
+            }
             ContentType::ApplicationData if !self.is_in_message() => {
                 self.idle_messages = 0;
                 output.plain(content);

@@ -271,9 +271,11 @@ fn changed_or_repeated_record_ends_the_session() {
 #[test]
 fn unusual_records_are_judged_as_by_rustls() {
     let too_long = [&[1; 16_385][..], b"\x17"].concat();
-    let cases: [(&[&[u8]], bool); 13] = [
+    let cases: [(&[&[u8]], bool); 15] = [
         (&[b"padded\x17\0\0\0"], true),
         (&[b"\x17", b"after an empty one\x17"], true),
+        (&[&b"\x17"[..]; 32], true),
+        (&[&b"\x17"[..]; 33], false),
         (&[b"\x01\x5a\x15", b"after user_canceled\x17"], true),
         (&[b"\x01\0\x15", b"after close_notify\x17"], true),
         (&[b"\x18\0\x16", b"\0\x01\x01\x16"], true),
