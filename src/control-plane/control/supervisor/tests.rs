@@ -498,7 +498,7 @@ async fn new_process_learns_whether_those_before_it_serve_the_current_configurat
     }
     let (outbox, mut configs) = UpgradeOutbox::unsent();
     let current = supervisor.handle.snapshot();
-    let predecessor = Predecessor::new(outbox, 1, Arc::clone(&current), 0);
+    let predecessor = Predecessor::new(outbox, Default::default(), Arc::clone(&current));
     supervisor.upgrade.predecessor = Some(predecessor);
     supervisor.step_upgrade(UpgradeStep::PredecessorServes(Epoch(0)));
     supervisor.step_upgrade(UpgradeStep::Concluded(Ok(false)));

@@ -18,7 +18,7 @@ use weir_config::Config;
 use weir_link::DrainLimits;
 
 use super::carrying::Carrying;
-use super::predecessor::{Predecessor, adopted_hash};
+use super::predecessor::{Predecessor, PreviousProcess, adopted_hash};
 use super::{GRACE, ShutdownProgress, Supervisor};
 use crate::changes::store_sync::ReachabilityLog;
 use crate::changes::supervision::ChangeMode;
@@ -67,8 +67,7 @@ pub(crate) struct UpgradeState {
     pub(super) predecessor: Option<Predecessor>,
     /// The process that has taken over.
     successor: Option<Successor>,
-    /// The id of the previous process, and the hash of its configuration.
-    before: (u32, u64),
+    before: PreviousProcess,
     /// True if the new process has passed on a signal to drain, which systemd may send to
     /// this process as well.
     has_passed_drain: bool,
@@ -126,7 +125,7 @@ impl UpgradeState {
             claim,
             predecessor: None,
             successor: None,
-            before: (before.pid, before.content_hash),
+            before: before.into(),
             has_passed_drain: false,
             due: UpgradeDeadlines {
                 rest_at: None,
@@ -289,7 +288,7 @@ impl Supervisor {
                 let has_rules = self.handle.snapshot().document.has_stateful_rules();
                 self.handle
                     .holds()
-                    .predecessor_ended(self.upgrade.before.0, has_rules);
+                    .predecessor_ended(self.upgrade.before.pid, has_rules);
                 self.tables
                     .borrow()
                     .monitor
@@ -572,8 +571,8 @@ impl Supervisor {
         let limits = self.tables.borrow().limits.clone();
         match conclude(claim, limits, self.upgrade.sender.clone()) {
             Ok(outbox) => {
-                let (pid, hash) = self.upgrade.before;
-                let predecessor = Predecessor::new(outbox, pid, self.handle.snapshot(), hash);
+                let predecessor =
+                    Predecessor::new(outbox, self.upgrade.before, self.handle.snapshot());
                 self.tables
                     .borrow_mut()
                     .publisher
@@ -616,7 +615,7 @@ impl Supervisor {
         tracing::info!(
             epoch = %self.handle.snapshot().epoch,
             new_pid = std::process::id(),
-            old_pid = self.upgrade.before.0,
+            old_pid = self.upgrade.before.pid,
             "took over from the old process"
         );
         self.open_for_all();

@@ -18,7 +18,7 @@ use weir_store::{Content, Revision};
 
 use crate::changes::ValidConfig;
 use crate::changes::request::Snapshot;
-use crate::supervisor::predecessor::{Predecessor, adopted_hash};
+use crate::supervisor::predecessor::{Predecessor, PreviousProcess, adopted_hash};
 use crate::tables::publisher::{PublishProgress, Publisher};
 use crate::upgrade::{FollowedConfig, UpgradeOutbox};
 
@@ -105,7 +105,11 @@ impl Process {
         let (outbox, configs) = UpgradeOutbox::unsent();
         let progress = self.progress();
         let hash = adopted_hash(&self.current, &progress);
-        let predecessor = Predecessor::new(outbox, 0, Arc::clone(&next.current), hash);
+        let process = PreviousProcess {
+            hash,
+            ..PreviousProcess::default()
+        };
+        let predecessor = Predecessor::new(outbox, process, Arc::clone(&next.current));
         next.publisher
             .set_predecessor(Some(predecessor.first_epoch()));
         next.predecessor = Some((predecessor, Box::new(configs)));
