@@ -1,6 +1,11 @@
 //! Relays that another process offers. `tests/e2e/upgrade` moves real ones.
 
+use std::time::Duration;
+
+use weir_balance::admission::countries::CountryDatabase;
 use weir_balance::backends::limit::Limited;
+use weir_balance::backends::policy::FailoverState;
+use weir_balance::route::shard::key::{CountrySource, KeySource};
 use weir_fixtures::fuzz::fuzz;
 use weir_link::carrying::StayReason;
 use weir_link::carrying::record::ConnectionRecord;
@@ -16,6 +21,7 @@ use crate::tests::rule::Rule;
 use crate::tests::site::millis;
 use crate::tests::world::{World, load};
 use crate::upstreams::carried::NamedBackends;
+use crate::worker::carrying::testing::use_relay;
 
 /// Records of version 1. Later releases must read them, so they are never changed.
 const TUNNEL: &[u8] = include_bytes!("carrying/tunnel-1.bin");
@@ -97,9 +103,8 @@ fn offer(world: &mut World, bytes: &[u8]) -> Result<OpenRelay, StayReason> {
     };
     let sockets = (0..2).map(connect).collect();
     world.run_for(millis(5));
-    let mut carrier = carrier(world);
-    let open = carrier.adopt(&record, secrets, sockets, &mut NamedBackends::default())?;
-    carrier.reopen(open);
+    let open = carrier(world).adopt(&record, secrets, sockets, &mut NamedBackends::default())?;
+    use_relay(world.worker(), open);
     Ok(open)
 }
 
@@ -182,6 +187,47 @@ fn adopted_session_gets_cancel_requests_and_follows_its_key() {
     );
     world.run_for(millis(20_000));
     check_nothing_is_left(&mut world);
+}
+
+#[test]
+fn adopted_session_follows_the_lease_and_the_writer() {
+    let policy = "policy = 'failover'\ncheck.kind = 'tcp'\nbackend = [{ id = 'b2'";
+    let mut world = start(&CONFIG.replace("backend = [{ id = 'b2'", policy));
+    let table = world.tables[0].1.clone();
+    let group = table.group_named("db").unwrap();
+    let failover = group.standing().failover();
+    failover.set(FailoverState::Active(group.backends()[0].slot));
+    failover.set_lease(Duration::MAX);
+    let early = offer(&mut world, POSTGRESQL).unwrap();
+    // A relay that may not write to its backend may not move on either.
+    let check = |world: &mut World, open: OpenRelay| {
+        world.run_for(millis(200));
+        carrier(world).check(open.client).map(Result::err)
+    };
+    assert_eq!(check(&mut world, early), Some(None));
+    failover.set_lease(Duration::ZERO);
+    assert_eq!(check(&mut world, early), Some(Some(StayReason::Failover)));
+    let late = offer(&mut world, POSTGRESQL).unwrap();
+    assert_eq!(check(&mut world, late), Some(Some(StayReason::Failover)));
+    failover.set_lease(Duration::MAX);
+    assert_eq!(check(&mut world, late), Some(None));
+
+    let other = table.group_named("other").unwrap().backends()[0].slot;
+    failover.set(FailoverState::Switching(other));
+    let declined = offer(&mut world, POSTGRESQL).err();
+    assert_eq!(declined, Some(StayReason::Failover));
+    assert_eq!([early, late].map(|it| check(&mut world, it)), [None; 2]);
+}
+
+#[test]
+fn name_of_the_country_key_does_not_depend_on_the_database() {
+    let file = include_bytes!("../../../../tests/fixtures/countries.mmdb");
+    let databases = [
+        CountryDatabase::new(file.to_vec()).unwrap(),
+        CountryDatabase::default(),
+    ];
+    let [one, other] = databases.map(|it| format!("{:?}", KeySource::Country(CountrySource(it))));
+    assert_eq!(one, other);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 mod arrivals;
 mod batches;
-mod carrying;
+pub(super) mod carrying;
 mod client_access;
 mod closing;
 mod connection_dump;

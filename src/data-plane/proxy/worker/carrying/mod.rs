@@ -3,6 +3,8 @@
 
 mod giving;
 mod taking;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::time::Duration;
 

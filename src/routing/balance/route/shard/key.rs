@@ -25,7 +25,7 @@
 //! [`KeyRoom`] of fixed size if it must be decoded, joined, lower-cased or made from an address.
 
 use std::borrow::Cow;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::Write;
 use std::net::IpAddr;
 
@@ -234,7 +234,7 @@ pub enum KeySource {
 }
 
 /// The database for a key. A new version of it yields keys of the same kind, so all are equal.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct CountrySource(pub CountryDatabase);
 
 impl PartialEq for CountrySource {
@@ -244,6 +244,13 @@ impl PartialEq for CountrySource {
 }
 
 impl Eq for CountrySource {}
+
+/// The two processes of an upgrade compare sources by this text, so it leaves out the database too.
+impl fmt::Debug for CountrySource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("CountrySource")
+    }
+}
 
 impl KeySource {
     /// Reports whether its keys may be credentials, as far as its kind and its name tell.
