@@ -126,15 +126,12 @@ fn reduce_for_0_10(config: &mut FollowedConfig) {
             section.remove(key);
         }
     }
+    let is_udp = |stored: Value| stored["value"]["protocol"] == "udp";
     config.writes.retain_mut(|(key, record)| {
         let read = || serde_json::from_str::<Value>(record.as_deref()?).ok();
         match key.parse() {
             Ok(ObjectPath::Network(_)) => return false,
-            Ok(ObjectPath::Listener(_)) => {
-                if read().is_some_and(|stored| stored["value"]["protocol"] == "udp") {
-                    *record = None;
-                }
-            }
+            Ok(ObjectPath::Listener(_)) if read().is_some_and(is_udp) => *record = None,
             Ok(ObjectPath::Settings) => {
                 if let Some(mut stored) = read()
                     && let Some(Value::Object(settings)) = stored.get_mut("value")
