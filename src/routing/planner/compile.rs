@@ -231,14 +231,11 @@ pub fn plan_with_pauses(
     let (listener_slots, group_slots, backend_slots) = registry.lengths();
     let rules = shards.table();
     let by_slot = listeners.table(listener_slots);
+    let served = by_slot.iter().flatten();
+    let identity_headers = served.flat_map(|listener| listener.fallback.identity_headers.names());
     let table = Table {
         epoch,
-        identity_headers: by_slot
-            .iter()
-            .flatten()
-            .flat_map(|listener| listener.fallback.identity_headers.names())
-            .cloned()
-            .collect(),
+        identity_headers: identity_headers.cloned().collect(),
         listeners: by_slot,
         groups: groups.table.clone(),
         session_groups: groups.all.session_groups.clone(),

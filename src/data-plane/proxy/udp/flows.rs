@@ -225,7 +225,7 @@ impl Flows {
                 FlowStage::Awaiting => {
                     flow.responded(cx);
                     if let Some(latest) = latest_answer(&mut self.answered_micros, flow) {
-                        *latest = flow.started_micros.max(*latest);
+                        *latest = flow.started.micros().max(*latest);
                     }
                     return self.end(cx, index, None);
                 }
@@ -239,7 +239,7 @@ impl Flows {
     pub(super) fn time_out<D>(&mut self, cx: &mut WorkerContext<D>, index: SocketIndex) {
         if let Some(flow) = self.sockets.flow_mut(index) {
             let latest = latest_answer(&mut self.answered_micros, flow);
-            let is_silent = latest.is_none_or(|latest| *latest <= flow.started_micros);
+            let is_silent = latest.is_none_or(|latest| *latest <= flow.started.micros());
             flow.timed_out(cx, is_silent);
         }
     }

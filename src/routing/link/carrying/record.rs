@@ -15,6 +15,7 @@ pub const RECORD_VERSION: u8 = 1;
 
 /// A connection of any kind.
 #[derive(Clone, PartialEq, Oneof)]
+#[expect(clippy::large_enum_variant, reason = "only one exists at a time")]
 pub enum ConnectionRecord {
     /// It comes with the socket of the client, and then that of the backend.
     #[prost(message, tag = "1")]
