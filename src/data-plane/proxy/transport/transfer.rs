@@ -30,11 +30,12 @@ const BULK_AFTER: u64 = 128 * 1024;
 const BULK_LEFT_MIN: u64 = BUFFER_BYTES as u64;
 
 /// Capacity of a pipe. A transfer moves at most this much before other connections are served.
-const PIPE_BYTES: usize = 256 * 1024;
+/// With half of it, a download takes a tenth more CPU.
+const PIPE_BYTES: usize = 512 * 1024;
 
 /// Maximum number of pipes of a worker. Linux usually limits the pipes of an unprivileged user to
 /// 16,384 pages in total (`pipe-user-pages-soft`), which is enough for this number of pipes.
-const PIPES_MAX: usize = 256;
+const PIPES_MAX: usize = 128;
 
 /// Whether to splice a body of which `run` bytes came in a row and `left` bytes remain (`u64::MAX`
 /// if unknown).

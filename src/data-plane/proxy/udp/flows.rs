@@ -1,6 +1,7 @@
 //! The flows of a worker, and the way of a datagram in each direction.
 //!
-//! Nothing is queued. A datagram for which there is no room is dropped, as in a router.
+//! A datagram for which there is no room is dropped, as in a router, except
+//! [after an upgrade](super::deferred).
 
 use std::collections::HashMap;
 use std::os::fd::OwnedFd;
@@ -14,6 +15,7 @@ use weir_link::carrying::StayReason;
 use weir_runtime::driver::Driver;
 use weir_runtime::udp;
 
+use super::deferred::DeferredDatagrams;
 use super::entrance::UdpEntrances;
 use super::flow::{FlowClient, FlowKey, FlowStage, UdpFlow};
 use super::sockets::{BackendSockets, SocketIndex};
@@ -39,6 +41,7 @@ const NO_SOCKET: FailureReason = FailureReason::specific(
 
 pub(super) struct Flows {
     pub(super) sockets: BackendSockets,
+    pub(super) deferred: DeferredDatagrams,
     /// Its hash has a random key, because clients choose their addresses.
     by_key: HashMap<FlowKey, SocketIndex>,
     /// The sockets whose backends were found to be unreachable, and whose flows have yet to react.
@@ -61,6 +64,7 @@ impl Flows {
     pub(super) fn new(sockets: BackendSockets, watched: Key) -> Flows {
         Flows {
             sockets,
+            deferred: DeferredDatagrams::default(),
             by_key: HashMap::new(),
             unreachable: Vec::new(),
             answered_micros: Vec::new(),
@@ -105,6 +109,8 @@ impl Flows {
                 Ok(()) => self.dispatch(cx, flow, bytes),
                 Err(fault) => flow.end(cx, Some(fault)),
             },
+            Err(Fault::Overload)
+                if self.deferred.push(client, bytes, cx.conns.clock.now.micros) => {}
             Err(fault) => {
                 faults[fault as usize].inc();
                 if fault == Fault::Overload {
@@ -125,6 +131,13 @@ impl Flows {
                     return flow.end(cx, Some(Fault::Overload));
                 }
                 Err(_) if flow.placement.turn_to_previous_owner(cx.worker) => {}
+                Err(Fault::BreakerOverflow | Fault::GroupFull)
+                    if self
+                        .deferred
+                        .push(flow.client, bytes, cx.conns.clock.now.micros) =>
+                {
+                    return flow.release(cx.worker);
+                }
                 Err(fault) => return flow.end(cx, Some(fault)),
             }
         };

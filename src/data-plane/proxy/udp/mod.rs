@@ -4,6 +4,7 @@
 //! iteration takes a bounded number of datagrams from each, so a flood delays TCP only a little.
 
 pub(super) mod carried;
+mod deferred;
 mod entrance;
 mod flow;
 mod flows;
@@ -105,6 +106,9 @@ pub(super) fn apply_table<D: Driver>(
     if let Some(udp) = udp {
         udp.table = PinnedTable::clone(table);
         udp.review.apply_table(table);
+        if sockets.iter().any(|socket| socket.has_old_flows) {
+            udp.flows.deferred.begin(cx.conns.clock.now.micros);
+        }
         udp.entrances
             .apply_table(table, sockets, udp.flows.sockets.set());
     }
@@ -196,6 +200,9 @@ impl UdpListeners {
         }
         if !self.review.is_running() {
             self.entrances.count_drops(&self.table, cx.worker);
+            for (client, bytes) in self.flows.deferred.take() {
+                self.flows.forward(cx, &self.table, client, &bytes);
+            }
         }
         let flows = &mut self.flows;
         self.review
