@@ -33,10 +33,11 @@ pub fn find_lockout<'c>(
     });
     of_listener.or_else(|| {
         sites.into_iter().find_map(|site| {
-            let why = config.serving_listeners(site).find_map(|(_, listener)| {
+            let reasons = config.serving_listeners(site).map(|(_, listener)| {
                 let allow = [&listener.allow[..], &site.inherited_allow.0, &site.allow];
                 known.why_closed(listener, &allow, &site.deny)
-            })?;
+            });
+            let why = reasons.collect::<Option<Vec<_>>>()?.pop()?;
             Some(format!("site {}: {why}", site.name))
         })
     })
@@ -147,6 +148,7 @@ mod tests {
     fn named_network_that_closes_a_site_is_found() {
         const ALLOW: &str = "allow = '@n'";
         const PRIVATE: &str = "allow = '10.0.0.0/8'";
+        const PUBLIC: &str = "[[listener]]\nname = 'public'\naddress = '0.0.0.0:81'";
         for (listener, site, network, expected) in [
             ("", "deny = '@n'", "addresses = '0.0.0.0/0'", "in deny"),
             ("", "deny = '@n'", "", ""),
@@ -154,6 +156,12 @@ mod tests {
             ("", ALLOW, "file = '/list'", ""),
             (PRIVATE, ALLOW, "addresses = '192.0.2.1'", "outside"),
             (PRIVATE, ALLOW, "addresses = '10.0.0.1'", ""),
+            (
+                &format!("{PRIVATE}\n{PUBLIC}"),
+                ALLOW,
+                "addresses = '192.0.2.1'",
+                "",
+            ),
             ("", ALLOW, "countries = 'DE'", "no country"),
             ("trusted_proxies = '::1'", ALLOW, "countries = 'DE'", ""),
         ] {

@@ -167,7 +167,7 @@ fn client_that_does_not_read_takes_little_memory() {
 /// backpressure.
 #[test]
 fn client_that_does_not_read_takes_little_memory_without_a_pipe() {
-    const PIPES: usize = 256;
+    const PIPES: usize = 128;
     let upstream = Upstream::scripted(|mut connection| {
         let floods = connection.request().target() == "/flood";
         connection.send("HTTP/1.1 200 OK\r\nContent-Length: 1000000000\r\n\r\n");

@@ -84,6 +84,12 @@ impl Flows {
         let Some(listener) = table.listener(client.listener) else {
             return;
         };
+        if self
+            .deferred
+            .push_behind(client, bytes, cx.conns.clock.now.micros)
+        {
+            return;
+        }
         let faults = &listener.stats.for_worker(cx.worker).faults;
         // A flow that has failed with its first datagram goes on at another backend.
         while listener.config.responses.is_none()

@@ -233,7 +233,9 @@ impl UdpListeners {
     }
 
     pub(super) fn is_drained(&self) -> bool {
-        self.flows.sockets.flow_count() == 0 && !self.awaits_successor
+        self.flows.sockets.flow_count() == 0
+            && self.flows.deferred.is_empty()
+            && !self.awaits_successor
     }
 
     pub(super) fn close_all<D: Driver>(&mut self, cx: &mut WorkerContext<D>) {

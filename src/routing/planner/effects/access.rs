@@ -89,6 +89,21 @@ fn changed_shard_key(before: &Config, after: &Config) -> Option<String> {
     ))
 }
 
+/// Returns a warning if a udp listener turns to a group that has so far served other protocols.
+fn changed_udp_group(before: &Config, old: &ListenerConfig, group: &str) -> Option<String> {
+    let mut served = before
+        .listeners
+        .iter()
+        .filter_map(|it| udp_group(before, it));
+    let is_untried = udp_group(before, old).is_some()
+        && !served.any(|known| known == group)
+        && before.groups.iter().any(|known| *known.name == *group);
+    is_untried.then(|| {
+        let name = &old.name;
+        format!("listener {name} sends to group {group}, but no check shows that it serves UDP")
+    })
+}
+
 /// Returns the name of the group that gets the datagrams of a udp listener.
 fn udp_group<'c>(config: &'c Config, listener: &ListenerConfig) -> Option<&'c str> {
     match listener
@@ -147,18 +162,7 @@ fn listener_warnings(before: &Config, after: &Config) -> Vec<String> {
                 || old.proxy_protocol_from.is_empty() != new.proxy_protocol_from.is_empty()
             {
                 return Some(format!(
-                    "{owner} expects another protocol, so clients that lack it fail"
-                ));
-            }
-            if let Some(group) = udp_group(after, new)
-                && before.groups.iter().any(|known| *known.name == *group)
-                && before
-                    .listeners
-                    .iter()
-                    .all(|it| udp_group(before, it) != Some(group))
-            {
-                return Some(format!(
-                    "{owner} sends to group {group}, but no check shows that it serves UDP"
+                    "{owner} expects another protocol, so its clients may fail"
                 ));
             }
             if !old.trusted_proxies.is_empty() && new.trusted_proxies.is_empty() {
@@ -168,6 +172,7 @@ fn listener_warnings(before: &Config, after: &Config) -> Vec<String> {
                 ));
             }
             opened(&owner, &listener_keys(old), &listener_keys(new))
+                .or_else(|| changed_udp_group(before, old, udp_group(after, new)?))
         })
     });
     warnings.collect()
