@@ -3,6 +3,8 @@
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::Command;
+use std::sync::mpsc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -11,7 +13,7 @@ use crate::support::{PATIENCE, Proxy, Settings, Upstream};
 
 /// The socket that weir sends its status to.
 struct Supervisor {
-    socket: UnixDatagram,
+    messages: mpsc::Receiver<Vec<String>>,
     directory: tempfile::TempDir,
 }
 
@@ -19,8 +21,20 @@ impl Supervisor {
     fn new() -> Supervisor {
         let directory = tempfile::tempdir().unwrap();
         let socket = UnixDatagram::bind(directory.path().join("notify")).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
-        Supervisor { socket, directory }
+        // Like systemd, it reads all the time. The socket takes only ten messages, and then blocks
+        // the sender.
+        let (sender, messages) = mpsc::channel();
+        thread::spawn(move || {
+            let mut buffer = [0; 4096];
+            while let Ok(length) = socket.recv(&mut buffer) {
+                let text = std::str::from_utf8(&buffer[..length]).unwrap();
+                _ = sender.send(text.lines().map(str::to_owned).collect());
+            }
+        });
+        Supervisor {
+            messages,
+            directory,
+        }
     }
 
     /// Starts weir under this supervisor, with a watchdog interval if `watchdog` is given.
@@ -42,17 +56,14 @@ impl Supervisor {
 
     /// Returns the lines of the next message.
     fn next(&self) -> Vec<String> {
-        let mut room = [0; 4096];
-        let length = self.socket.recv(&mut room).expect("a message in time");
-        let text = std::str::from_utf8(&room[..length]).unwrap();
-        text.lines().map(str::to_owned).collect()
+        self.messages
+            .recv_timeout(PATIENCE)
+            .expect("a message in time")
     }
 
     /// Discards all messages received so far.
     fn forget(&self) {
-        self.socket.set_nonblocking(true).unwrap();
-        while self.socket.recv(&mut [0; 256]).is_ok() {}
-        self.socket.set_nonblocking(false).unwrap();
+        while self.messages.try_recv().is_ok() {}
     }
 }
 
