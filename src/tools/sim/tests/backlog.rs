@@ -57,7 +57,7 @@ fn default_policy_recovers_from_a_stall_if_some_clients_are_patient() {
 #[test]
 fn hung_backend_loses_its_traffic_after_an_overload_if_the_late_ones_have_room() {
     let impatient = "{ name = 'a', url = 0, rate = 15, patience = '600ms', measured = false }";
-    for (policy, others) in [("adaptive", impatient), ("round_robin", "")] {
+    for (policy, others, delay) in [("adaptive", impatient, 500), ("round_robin", "", 1500)] {
         let scenario = load(&format!(
             "warmup = '33s'\nduration = '15s'\n\
              traffic = {{ rate = 30, patience = '3s', kind = [{others}] }}\n\
@@ -66,7 +66,7 @@ fn hung_backend_loses_its_traffic_after_an_overload_if_the_late_ones_have_room()
              failure = [\n\
                {{ at = '15s', kind = 'slow', factor = 0.0001, count = 3, lasts = '8s' }},\n\
                {{ at = '15s', kind = 'hang', backend = 0 }},\n\
-               {{ at = '23s', kind = 'delay', by = '500ms', count = 3 }},\n\
+               {{ at = '23s', kind = 'delay', by = '{delay}ms', count = 3 }},\n\
              ]"
         ));
         let served = run(&scenario, &weir(&scenario, policy), 1).availability();

@@ -4,13 +4,12 @@
 //! takes a reason to expect a backlog: a [flood](super::flood) at that backend, an adaptive limit
 //! that drains it, or an overload of the whole group.
 //!
-//! A group is overloaded if clients give up at all of its backends, or if the ejection of a silent
-//! backend makes the others fall behind. Then those that respond may be unable to take more, and
-//! would eject each other in turn. So silence counts only while they have room. Late responses
-//! alone do not show that a backend has none, because a slow database causes them too. It must also
-//! have more requests waiting than it would respond to, at its current rate, well before their
-//! clients give up (Little's law). That shows as soon as it is sent too many, long before its
-//! responses do.
+//! A group is overloaded if clients give up at all of its backends, or if its delay keeps rising
+//! while one of them is silent. Then those that respond may be unable to take more, and would eject
+//! each other in turn. So silence counts only while they have room. Late responses alone do not
+//! show that a backend has none, because a slow database causes them too. It must also have more
+//! requests waiting than it would respond to, at its current rate, before their clients give up
+//! (Little's law). That shows as soon as it is sent too many, long before its responses do.
 //!
 //! Rejected: keeping a few abandoned requests open, to eject a backend that responds to none of
 //! them. That does find the one that hangs, but late peers cannot take its requests. After a pause
@@ -38,7 +37,7 @@ pub(super) struct OverloadHistory(OnceLock<Box<OverloadTimes>>);
 struct OverloadTimes {
     /// When clients were last giving up at all backends, and the longest wait of any since then.
     deserted: OverloadSign,
-    /// When the others fell behind during an ejection, and the shortest wait of a lost client.
+    /// When the delay last rose while a backend was silent, and the shortest wait of a lost client.
     fallen_behind: OverloadSign,
     /// When a backend last had room after that, and when one last had none.
     had_room: AtomicStamp,
@@ -98,7 +97,7 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
         sign.seen.set(now);
     }
     let mut histories = backends.filter_map(|backend| backend.load.reputation().history());
-    if histories.any(is_ejected_silent)
+    if histories.any(is_silent)
         && !overload.0.get().is_some_and(|times| times.is_decided(now))
         && let Some(patience) = group.auto_limit().patience_in_rising_queue()
     {
@@ -127,7 +126,7 @@ impl OverloadHistory {
             .is_some_and(|times| times.late[class.index()].age(now) < SETTLE_MILLIS)
     }
 
-    /// Returns the longest wait that a backend with room may cause, if an ejection has proved that
+    /// Returns the longest wait that a backend with room may cause, if a rising delay has proved that
     /// the backends fall behind when they get more.
     pub(super) fn proven_wait_max_millis(&self, now: MilliStamp) -> Option<u32> {
         let times = self.0.get()?;
@@ -141,7 +140,7 @@ impl OverloadHistory {
     /// full after all, the proof follows.
     fn wait_max_millis(&self, now: MilliStamp) -> u32 {
         self.proven_wait_max_millis(now)
-            .unwrap_or_else(|| self.times().deserted.patience_millis.load(Relaxed) / 3 * 2)
+            .unwrap_or_else(|| self.times().deserted.patience_millis.load(Relaxed) / 8 * 7)
     }
 
     /// Records that a client has left a backend. It counts as the fraction of a response that makes
@@ -169,7 +168,8 @@ impl OverloadHistory {
         let has_room = match wait.responder {
             Some(pace) => {
                 // The number of waiting requests is too noisy to decide alone.
-                let is_quick = self.proven_wait_max_millis(now).is_none() && waited < wait_max / 2;
+                let is_quick =
+                    self.proven_wait_max_millis(now).is_none() && waited < wait_max / 5 * 3;
                 is_quick || pace.responds_within(wait_max, now)
             }
             None => waited < wait_max,
