@@ -67,14 +67,17 @@ fn cache_hits_do_not_hide_a_flood() {
     assert!(outcome.availability() > 0.95, "{}", outcome.availability());
 }
 
-/// Before the flood, the URL has only had cache hits, and some of those are not very quick.
+/// Some responses of the URL need no worker, and take longer than most pages that do.
 #[test]
 fn cache_hits_do_not_make_room_for_costly_requests() {
-    let hits = "{ name = 'hits', rate = 60, url = 5, poll = '30ms', measured = false }";
     let costly = "{ name = 'costly', rate = 12, at = '10s', url = 5, keys = 1, measured = false, \
                   patience = '20s', work = { mean = '500ms' } }";
-    let outcome = served(36, 4, &format!("{hits}, {costly}"), "");
-    assert!(outcome.availability() > 0.8, "{}", outcome.availability());
+    // In the second case, all requests for the URL are late when the limit starts.
+    for hits in ["poll = '300ms'", "poll = '200ms', at = '17s'"] {
+        let hits = format!("{{ name = 'hits', rate = 40, url = 5, {hits}, measured = false }}");
+        let served = served(45, 4, &format!("{hits}, {costly}"), "").availability();
+        assert!(served > 0.8, "{hits}: {served}");
+    }
 }
 
 #[test]

@@ -13,9 +13,7 @@ use weir_state::LimitPhase;
 use super::CappableClasses;
 use super::detector::Evidence;
 use super::window::Window;
-use crate::backends::judgement::{
-    CLASSES, ClassSet, LATE_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
-};
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 
 /// The longest time until any backend has worked off its backlog.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
@@ -45,6 +43,9 @@ pub(super) struct ActiveLimit {
     classes: ClassSet,
     /// Those of them that have been late, and have had no prompt response since.
     late: ClassSet,
+    /// Those whose responses acknowledge earlier requests, because they have shown no way past the
+    /// queue. It is never empty, and only shrinks.
+    queued: ClassSet,
     times: [ClassTimes; CLASSES],
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
@@ -67,6 +68,8 @@ struct ClassTimes {
     usual: Option<Duration>,
     /// Lately.
     base: Option<Duration>,
+    /// True once a response was prompt under the limit.
+    has_recovered: bool,
 }
 
 /// A request that was sent under the limit.
@@ -107,7 +110,12 @@ impl ActiveLimit {
             deadline: now + DRAIN_MAX,
             classes: ClassSet::ALL.iter().filter(may_hide_delay).collect(),
             late: ClassSet::default(),
-            times: usual.map(|usual| ClassTimes { usual, base: usual }),
+            queued: evidence.queued,
+            times: usual.map(|usual| ClassTimes {
+                usual,
+                base: usual,
+                has_recovered: false,
+            }),
             windows: BTreeMap::new(),
             others: None,
             // So the requests of an earlier limit have lower numbers.
@@ -116,6 +124,12 @@ impl ActiveLimit {
             quick: 0,
             proof_sent: None,
         };
+        // Prompt responses show a way past the queue only if the delay would show in them.
+        let is_slow = |class: &UrlClass| {
+            usual[class.index()].is_some() && active.quick_time(*class).is_none()
+        };
+        let slow = ClassSet::ALL.iter().filter(is_slow).collect();
+        active.queued = active.queued.union(slow);
         active.cover(backend);
         active
     }
@@ -196,6 +210,15 @@ impl ActiveLimit {
         self.classes = self.classes.union(classes);
     }
 
+    /// Records that the requests of `class` are all late for several clients, and that only those of
+    /// the `queued` classes are too. If the limit had cured that class, the others have a way past
+    /// the queue, and have acknowledged requests that were still in it.
+    pub(super) fn narrow_queued(&mut self, class: UrlClass, queued: ClassSet) {
+        if self.queued.contains(class) && self.times[class.index()].has_recovered {
+            self.queued = self.queued.intersection(queued);
+        }
+    }
+
     /// Reports whether a backend is the one that a test compares with the others.
     pub(super) fn tests(&self, backend: BackendSlot) -> bool {
         self.phase == LimitPhase::Testing && self.covers(backend)
@@ -210,15 +233,6 @@ impl ActiveLimit {
     pub(super) fn has_backlog(&self, backend: BackendSlot, now: Duration) -> bool {
         (self.phase == LimitPhase::Testing || self.is_draining(backend))
             && now < self.began + DRAIN_MAX
-    }
-
-    /// Reports whether a response may have come from a cache. A client can make a class of cache
-    /// hits look queued, so that is not enough if it is far quicker than the lost requests.
-    pub(super) fn may_bypass_queue(&self, class: UrlClass, took: Duration) -> bool {
-        let least = took.min(self.times[class.index()].usual.unwrap_or(took));
-        let is_too_quick =
-            least.as_millis() < WORK_MILLIS_MIN.into() && 4 * least < self.evidence.work;
-        took < LATE_MIN && (is_too_quick || !self.evidence.queued.contains(class))
     }
 
     pub(super) fn has_room(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
@@ -290,7 +304,7 @@ impl ActiveLimit {
             return;
         }
         let window = self.windows.get(&request.backend);
-        if self.may_bypass_queue(request.class, took)
+        if !self.queued.contains(request.class)
             && !window.is_some_and(|window| window.is_next(request.number))
         {
             return self.withdraw(request, now);
@@ -311,8 +325,9 @@ impl ActiveLimit {
         {
             self.count_quick(now.saturating_sub(took), now);
         }
-        let usual = self.times[request.class.index()].usual;
-        if usual.is_some_and(|usual| took <= late_after(usual)) {
+        let times = &mut self.times[request.class.index()];
+        if times.usual.is_some_and(|usual| took <= late_after(usual)) {
+            times.has_recovered = true;
             self.late = self.late.without(request.class);
         }
         self.adjust(request, took);

@@ -35,8 +35,8 @@ const MEMORY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Detector {
     streaks: BTreeMap<UrlClass, Streak>,
-    /// The delays of the current block of responses, and when it began.
-    block: Vec<Duration>,
+    /// The delays of the current block of responses with their classes, and when it began.
+    block: Vec<(Duration, UrlClass)>,
     block_began: Duration,
     /// The median delay of an earlier block, and when another replaces it.
     level: Duration,
@@ -67,12 +67,12 @@ struct Streak {
     /// the rise.
     rises: u8,
     has_responses: bool,
+    /// The client, if all were from the same.
+    only_client: Option<ClientMark>,
 }
 
 struct LostClient {
     client: ClientMark,
-    /// The usual time of its request.
-    usual: Duration,
     waited: Duration,
     left: Duration,
 }
@@ -85,8 +85,6 @@ pub(super) struct Evidence {
     pub(super) delay: Duration,
     /// The least that a client waited before it gave up.
     pub(super) patience: Duration,
-    /// The median usual time of the requests that were given up, which one client cannot choose.
-    pub(super) work: Duration,
     /// The classes that have shown no way past the queue, because all their requests were late.
     pub(super) queued: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
@@ -100,9 +98,9 @@ impl Detector {
         }
         self.lost_share += (f32::from(!sample.has_response) - self.lost_share) / 32.0;
         match (self.extend_streak(sample, now), sample.has_response) {
-            (Some(delay), true) => self.add_response(delay, now),
+            (Some(delay), true) => self.add_response(sample.class, delay, now),
             (Some(_), false) => self.add_lost(sample, now),
-            (None, true) => _ = self.streaks.remove(&sample.class),
+            (None, true) => self.end_streak(sample.class),
             (None, false) => {}
         }
     }
@@ -127,11 +125,21 @@ impl Detector {
         self.streaks.keys().copied().collect()
     }
 
-    /// Returns the classes that have had at least `length` late requests in a row.
-    pub(super) fn late_classes(&self, length: usize) -> ClassSet {
-        let streaks = self.streaks.iter();
-        let late = streaks.filter(|(_, streak)| streak.length >= length);
-        late.map(|(class, _)| *class).collect()
+    /// Returns the classes whose latest request was late.
+    pub(super) fn late_classes(&self) -> ClassSet {
+        self.streaks.keys().copied().collect()
+    }
+
+    /// Returns the classes that have had no prompt response for longer than chance would explain.
+    pub(super) fn queued_classes(&self) -> ClassSet {
+        let queued = self.streaks.iter().filter(|(_, streak)| streak.is_long());
+        queued.map(|(class, _)| *class).collect()
+    }
+
+    /// Reports whether a class is queued, and not just for one client that asks for costly work.
+    pub(super) fn delays_several_clients(&self, class: UrlClass) -> bool {
+        let streak = self.streaks.get(&class);
+        streak.is_some_and(|streak| streak.is_long() && streak.only_client.is_none())
     }
 
     pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
@@ -165,15 +173,12 @@ impl Detector {
             .iter()
             .filter(|(_, streak)| streak.is_long() && (streak.has_grown() || streak.was_reliable))
             .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
-        let mut lost_work: Vec<_> = self.lost.iter().map(|lost| lost.usual).collect();
-        lost_work.sort_unstable();
         Some(Evidence {
             class,
             usual: streak.usual,
             delay: streak.delay,
             patience: self.lost.iter().map(|lost| lost.waited).min()?,
-            work: *lost_work.get(lost_work.len() / 2)?,
-            queued: self.late_classes(BLOCK_LENGTH),
+            queued: self.queued_classes(),
             has_grown: streak.has_grown(),
         })
     }
@@ -196,7 +201,9 @@ impl Detector {
             delay,
             rises: 0,
             has_responses: false,
+            only_client: Some(sample.client),
         });
+        streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
@@ -207,20 +214,27 @@ impl Detector {
         Some(delay)
     }
 
-    fn add_response(&mut self, delay: Duration, now: Duration) {
+    /// Forgets the late responses of a class, which would hide the rise of the others.
+    fn end_streak(&mut self, class: UrlClass) {
+        if self.streaks.remove(&class).is_some() {
+            self.block.retain(|(_, other)| *other != class);
+        }
+    }
+
+    fn add_response(&mut self, class: UrlClass, delay: Duration, now: Duration) {
         if self.block.is_empty() {
             self.block_began = now;
         }
         // This bounds the memory. If delays rise, the first ones of a block are its least.
         if self.block.len() < 8 * BLOCK_LENGTH {
-            self.block.push(delay);
+            self.block.push((delay, class));
         }
         if self.block.len() < BLOCK_LENGTH || now < self.block_began + BLOCK_TIME {
             return;
         }
         self.block.sort_unstable();
-        let least = self.block[0];
-        let median = self.block[self.block.len() / 2];
+        let (least, _) = self.block[0];
+        let (median, _) = self.block[self.block.len() / 2];
         let has_risen = least > self.level * 5 / 4;
         for streak in self.streaks.values_mut() {
             streak.delay = least;
@@ -248,7 +262,6 @@ impl Detector {
         }
         self.lost.push(LostClient {
             client: sample.client,
-            usual: self.usual_time(sample.class).unwrap_or_default(),
             waited: sample.took,
             left: now,
         });

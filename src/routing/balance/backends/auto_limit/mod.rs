@@ -164,7 +164,6 @@ impl AutoLimit {
             usual,
             delay: Duration::ZERO,
             patience: 8 * usual,
-            work: usual,
             queued: ClassSet::ALL,
             has_grown: true,
         };

@@ -55,7 +55,6 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         usual: USUAL,
         delay: millis(2000),
         patience: millis(2400),
-        work: USUAL,
         queued: ClassSet::default().with(page()),
         has_grown: true,
     };
