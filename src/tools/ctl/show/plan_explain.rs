@@ -181,7 +181,8 @@ fn ended(ended: &EndedConnections) -> String {
 
 fn target(target: Option<&Target>) -> String {
     match target {
-        None | Some(Target::Local { .. }) => "no target".to_owned(),
+        None => "no target".to_owned(),
+        Some(Target::Local { .. }) => "a response from weir".to_owned(),
         Some(Target::Shard { shard }) => format!("shard rule {}", in_one_line(shard)),
         Some(Target::Group { group, require }) => format!("group {}", required(group, require)),
     }

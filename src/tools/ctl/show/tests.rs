@@ -135,12 +135,14 @@ fn required_labels_are_shown_with_the_target() {
         routes: vec![
             route(Some("r"), to_group("a", &[]), to_group("b", &["gpu"])),
             route(None, None, Some(shard)),
+            route(Some("down"), Some(Target::Local { local: true }), None),
         ],
         ..Plan::default()
     });
     for line in [
         "  site web, route r: group a -> group b (gpu required)\n",
         "  site web, unmatched requests: no target -> shard rule s\n",
+        "  site web, route down: a response from weir -> no target\n",
     ] {
         assert!(shown.contains(line), "{shown}");
     }
