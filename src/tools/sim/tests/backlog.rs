@@ -74,6 +74,28 @@ fn hung_backend_loses_its_traffic_after_an_overload_if_the_late_ones_have_room()
     }
 }
 
+/// The database was slow enough to lose all clients, but no backend was ever full.
+#[test]
+fn impatient_clients_do_not_keep_a_hung_backend_in_use_after_a_slowdown() {
+    let scenario = load(
+        "warmup = '45s'\nduration = '15s'\n\
+         traffic = { rate = 30, patience = '3s', kind = [\n\
+           { name = 'a', url = 0, rate = 15, patience = '600ms', measured = false },\n\
+         ] }\n\
+         work = { distribution = 'lognormal', mean = '200ms', sigma = 0.4 }\n\
+         backends = [{ count = 3, capacity = 1000, discipline = 'queue' }]\n\
+         failure = [\n\
+           { at = '15s', kind = 'delay', by = '2s', count = 3, lasts = '3.999s' },\n\
+           { at = '19s', kind = 'delay', by = '4s', count = 3, lasts = '3.999s' },\n\
+           { at = '23s', kind = 'delay', by = '6s', count = 3, lasts = '3.999s' },\n\
+           { at = '27s', kind = 'delay', by = '300ms', count = 3 },\n\
+           { at = '32s', kind = 'hang', backend = 0 },\n\
+         ]",
+    );
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    assert!(served >= 0.99, "{served}");
+}
+
 /// Round robin without ejection would serve two thirds.
 #[test]
 fn ejection_ends_if_it_makes_the_others_fall_behind() {

@@ -4,12 +4,12 @@
 //! takes a reason to expect a backlog: a [flood](super::flood) at that backend, an adaptive limit
 //! that drains it, or an overload of the whole group.
 //!
-//! A group is overloaded if clients give up at all of its backends, or if its delay keeps rising
-//! while one of them is silent. Then those that respond may be unable to take more, and would eject
-//! each other in turn. So silence counts only while they have room. Late responses alone do not
-//! show that a backend has none, because a slow database causes them too. It must also have more
-//! requests waiting than it would respond to, at its current rate, before their clients give up
-//! (Little's law). That shows as soon as it is sent too many, long before its responses do.
+//! A group is overloaded if clients give up at all of its backends, or if the others fall behind
+//! while one is down or ejected. Then those that respond may be unable to take more, and would
+//! eject each other in turn. So silence counts only while they have room. Late responses alone do
+//! not show that a backend has none, because a slow database causes them too. It must also have
+//! more requests waiting than it would respond to, at its current rate, well before their clients
+//! give up (Little's law). That shows as soon as it is sent too many, long before its responses do.
 //!
 //! Rejected: keeping a few abandoned requests open, to eject a backend that responds to none of
 //! them. That does find the one that hangs, but late peers cannot take its requests. After a pause
@@ -37,7 +37,7 @@ pub(super) struct OverloadHistory(OnceLock<Box<OverloadTimes>>);
 struct OverloadTimes {
     /// When clients were last giving up at all backends, and the longest wait of any since then.
     deserted: OverloadSign,
-    /// When the delay last rose while a backend was silent, and the shortest wait of a lost client.
+    /// When the others fell behind without a backend, and the shortest wait of a lost client.
     fallen_behind: OverloadSign,
     /// When a backend last had room after that, and when one last had none.
     had_room: AtomicStamp,
@@ -82,9 +82,9 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
     let is_deserted = |history: &BackendHistory| history.deserted.age(now) < RECENT_MILLIS;
     let is_silent = |history: &BackendHistory| is_deserted(history) || is_ejected_silent(history);
     let overload = group.history().overload();
-    let backends = group.backends().iter();
-    let mut in_rotation = backends
-        .clone()
+    let mut in_rotation = group
+        .backends()
+        .iter()
         .filter(|backend| backend.is_in_rotation())
         .map(|backend| backend.load.reputation().history());
     if in_rotation.clone().flatten().any(is_deserted)
@@ -96,8 +96,7 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
         }
         sign.seen.set(now);
     }
-    let mut histories = backends.filter_map(|backend| backend.load.reputation().history());
-    if histories.any(is_silent)
+    if group.backends().iter().any(has_failed)
         && !overload.0.get().is_some_and(|times| times.is_decided(now))
         && let Some(patience) = group.auto_limit().patience_in_rising_queue()
     {
@@ -106,6 +105,11 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
         sign.patience_millis.store(millis, Relaxed);
         sign.seen.set(now);
     }
+}
+
+fn has_failed(backend: &Backend) -> bool {
+    let history = backend.load.reputation().history();
+    !backend.standing.latest_word().is_up() || history.is_some_and(is_ejected_silent)
 }
 
 fn is_ejected_silent(history: &BackendHistory) -> bool {
@@ -126,8 +130,8 @@ impl OverloadHistory {
             .is_some_and(|times| times.late[class.index()].age(now) < SETTLE_MILLIS)
     }
 
-    /// Returns the longest wait that a backend with room may cause, if a rising delay has proved that
-    /// the backends fall behind when they get more.
+    /// Returns the longest wait that a backend with room may cause, if the loss of a backend has
+    /// proved that the others fall behind when they get more.
     pub(super) fn proven_wait_max_millis(&self, now: MilliStamp) -> Option<u32> {
         let times = self.0.get()?;
         times
@@ -140,7 +144,7 @@ impl OverloadHistory {
     /// full after all, the proof follows.
     fn wait_max_millis(&self, now: MilliStamp) -> u32 {
         self.proven_wait_max_millis(now)
-            .unwrap_or_else(|| self.times().deserted.patience_millis.load(Relaxed) / 8 * 7)
+            .unwrap_or_else(|| self.times().deserted.patience_millis.load(Relaxed) / 3 * 2)
     }
 
     /// Records that a client has left a backend. It counts as the fraction of a response that makes
@@ -169,7 +173,7 @@ impl OverloadHistory {
             Some(pace) => {
                 // The number of waiting requests is too noisy to decide alone.
                 let is_quick =
-                    self.proven_wait_max_millis(now).is_none() && waited < wait_max / 5 * 3;
+                    self.proven_wait_max_millis(now).is_none() && waited < wait_max / 6 * 5;
                 is_quick || pace.responds_within(wait_max, now)
             }
             None => waited < wait_max,
@@ -219,7 +223,7 @@ impl OverloadTimes {
         let age = self.fallen_behind.seen.age(now);
         age < BACKLOG_MILLIS
             || age < EVIDENCE_MILLIS
-                && self.has_caught_up(now)
+                && self.had_room.age(now) < EXPIRY_MILLIS
                 && self.lacked_room.age(now) < EXPIRY_MILLIS
     }
 
