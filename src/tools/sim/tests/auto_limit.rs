@@ -80,6 +80,24 @@ fn cache_hits_do_not_make_room_for_costly_requests() {
     }
 }
 
+/// The polls share their URL with a few quick requests, so they are all late.
+#[test]
+fn long_polls_do_not_keep_the_limit_after_a_flood() {
+    let scenario = load(
+        "warmup = '90s'\nduration = '15s'\n\
+         traffic = { rate = 20, patience = '3s', kind = [\n\
+           { name = 'a', url = 8, clients = 300, pause = '0.1s', poll = '50s', patience = '1m' },\n\
+           { name = 'flood', rate = 100, at = '30s', lasts = '25s', measured = false },\n\
+           { name = 'messages', url = 8, rate = 1, work = { mean = '20ms' } },\n\
+         ] }\n\
+         work = { distribution = 'lognormal', mean = '200ms', sigma = 0.4 }\n\
+         backends = [{ count = 3, capacity = 4, discipline = 'queue' }]\n\
+         group.requests_max = 'auto'",
+    );
+    let outcome = run(&scenario, &weir(&scenario, "adaptive"), 1);
+    assert!(outcome.limited_until.is_some_and(|time| time < 90.0));
+}
+
 #[test]
 fn retry_storm_after_a_pause_ends() {
     let retrying = "{ name = 'retrying', rate = 40, retries = 2 }";

@@ -31,6 +31,10 @@ const VERDICT_LENGTH: usize = 3;
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// For how long a class counts as having a way past the queue. If that is wrong, long polls can
+/// fill the windows meanwhile.
+const BYPASS_MEMORY: Duration = Duration::from_secs(30);
+
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
 
@@ -43,9 +47,10 @@ pub(super) struct ActiveLimit {
     classes: ClassSet,
     /// Those of them that have been late, and have had no prompt response since.
     late: ClassSet,
-    /// Those whose responses acknowledge earlier requests, because they have shown no way past the
-    /// queue. It is never empty, and only shrinks.
-    queued: ClassSet,
+    /// Those that seem to have a way past the queue, such as a cache, and for how long that counts.
+    /// Their responses acknowledge no earlier request.
+    bypassing: ClassSet,
+    bypassing_end: Duration,
     times: [ClassTimes; CLASSES],
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
@@ -110,7 +115,8 @@ impl ActiveLimit {
             deadline: now + DRAIN_MAX,
             classes: ClassSet::ALL.iter().filter(may_hide_delay).collect(),
             late: ClassSet::default(),
-            queued: evidence.queued,
+            bypassing: evidence.bypassing,
+            bypassing_end: now + BYPASS_MEMORY,
             times: usual.map(|usual| ClassTimes {
                 usual,
                 base: usual,
@@ -124,12 +130,6 @@ impl ActiveLimit {
             quick: 0,
             proof_sent: None,
         };
-        // Prompt responses show a way past the queue only if the delay would show in them.
-        let is_slow = |class: &UrlClass| {
-            usual[class.index()].is_some() && active.quick_time(*class).is_none()
-        };
-        let slow = ClassSet::ALL.iter().filter(is_slow).collect();
-        active.queued = active.queued.union(slow);
         active.cover(backend);
         active
     }
@@ -210,12 +210,13 @@ impl ActiveLimit {
         self.classes = self.classes.union(classes);
     }
 
-    /// Records that the requests of `class` are all late for several clients, and that only those of
-    /// the `queued` classes are too. If the limit had cured that class, the others have a way past
-    /// the queue, and have acknowledged requests that were still in it.
-    pub(super) fn narrow_queued(&mut self, class: UrlClass, queued: ClassSet) {
-        if self.queued.contains(class) && self.times[class.index()].has_recovered {
-            self.queued = self.queued.intersection(queued);
+    /// Records that the `others` have had prompt responses while `class` had none. If the limit had
+    /// cured that class, they have acknowledged requests that were still in the queue.
+    pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
+        let known = self.bypassing(now);
+        if self.times[class.index()].has_recovered && !known.contains(class) {
+            self.bypassing = known.union(others);
+            self.bypassing_end = now + BYPASS_MEMORY;
         }
     }
 
@@ -304,7 +305,7 @@ impl ActiveLimit {
             return;
         }
         let window = self.windows.get(&request.backend);
-        if !self.queued.contains(request.class)
+        if self.bypassing(now).contains(request.class)
             && !window.is_some_and(|window| window.is_next(request.number))
         {
             return self.withdraw(request, now);
@@ -372,6 +373,14 @@ impl ActiveLimit {
 
     fn is_proved(&self) -> bool {
         self.phase == LimitPhase::Limiting
+    }
+
+    fn bypassing(&self, now: Duration) -> ClassSet {
+        if now < self.bypassing_end {
+            self.bypassing
+        } else {
+            ClassSet::default()
+        }
     }
 
     fn covers(&self, backend: BackendSlot) -> bool {

@@ -69,6 +69,8 @@ struct Streak {
     has_responses: bool,
     /// The client, if all were from the same.
     only_client: Option<ClientMark>,
+    /// The classes whose streaks have ended meanwhile.
+    ended: ClassSet,
 }
 
 struct LostClient {
@@ -85,8 +87,8 @@ pub(super) struct Evidence {
     pub(super) delay: Duration,
     /// The least that a client waited before it gave up.
     pub(super) patience: Duration,
-    /// The classes that have shown no way past the queue, because all their requests were late.
-    pub(super) queued: ClassSet,
+    /// The classes that have had late requests too, but also prompt ones.
+    pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
     pub(super) has_grown: bool,
 }
@@ -130,16 +132,12 @@ impl Detector {
         self.streaks.keys().copied().collect()
     }
 
-    /// Returns the classes that have had no prompt response for longer than chance would explain.
-    pub(super) fn queued_classes(&self) -> ClassSet {
-        let queued = self.streaks.iter().filter(|(_, streak)| streak.is_long());
-        queued.map(|(class, _)| *class).collect()
-    }
-
-    /// Reports whether a class is queued, and not just for one client that asks for costly work.
-    pub(super) fn delays_several_clients(&self, class: UrlClass) -> bool {
-        let streak = self.streaks.get(&class);
-        streak.is_some_and(|streak| streak.is_long() && streak.only_client.is_none())
+    /// Returns the classes that have both late and prompt requests while `class` has only late ones.
+    /// Long polls show nothing, and neither does one client, which may ask for costly work.
+    pub(super) fn classes_that_bypass(&self, class: UrlClass) -> Option<ClassSet> {
+        let streak = self.streaks.get(&class)?;
+        let is_telling = streak.is_long() && streak.was_reliable && streak.only_client.is_none();
+        Some(self.bypassing(streak)).filter(|others| is_telling && !others.is_empty())
     }
 
     pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
@@ -178,9 +176,16 @@ impl Detector {
             usual: streak.usual,
             delay: streak.delay,
             patience: self.lost.iter().map(|lost| lost.waited).min()?,
-            queued: self.queued_classes(),
+            bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
         })
+    }
+
+    /// Leaves out the classes that were only the last to become late.
+    fn bypassing(&self, streak: &Streak) -> ClassSet {
+        let is_late = |class| self.streaks.get(&class).is_some_and(Streak::is_long);
+        let ended = streak.ended.iter();
+        ended.filter(|class| !is_late(*class)).collect()
     }
 
     /// Adds a request to the streak of its class, and returns its delay. Returns `None` if it was
@@ -202,6 +207,7 @@ impl Detector {
             rises: 0,
             has_responses: false,
             only_client: Some(sample.client),
+            ended: ClassSet::default(),
         });
         streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
@@ -216,8 +222,12 @@ impl Detector {
 
     /// Forgets the late responses of a class, which would hide the rise of the others.
     fn end_streak(&mut self, class: UrlClass) {
-        if self.streaks.remove(&class).is_some() {
-            self.block.retain(|(_, other)| *other != class);
+        if self.streaks.remove(&class).is_none() {
+            return;
+        }
+        self.block.retain(|(_, other)| *other != class);
+        for streak in self.streaks.values_mut() {
+            streak.ended = streak.ended.with(class);
         }
     }
 

@@ -119,8 +119,8 @@ impl LimitState {
             if sample.is_late() && sample.took > active.evidence().patience / 2 {
                 active.add_late_classes(ClassSet::default().with(sample.class));
             }
-            if detector.delays_several_clients(sample.class) {
-                active.narrow_queued(sample.class, detector.queued_classes());
+            if let Some(others) = detector.classes_that_bypass(sample.class) {
+                active.note_bypassing(sample.class, others, self.now);
             }
             active.compare(detector.newest_late(active.evidence().class), self.now);
         }

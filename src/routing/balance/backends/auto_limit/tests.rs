@@ -55,7 +55,7 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         usual: USUAL,
         delay: millis(2000),
         patience: millis(2400),
-        queued: ClassSet::default().with(page()),
+        bypassing: ClassSet::default(),
         has_grown: true,
     };
     let usual = |class| Some(if class == files() { millis(2) } else { USUAL });

@@ -111,10 +111,6 @@ impl ClassSet {
         ClassSet(self.0 | other.0)
     }
 
-    pub(crate) fn intersection(self, other: ClassSet) -> ClassSet {
-        ClassSet(self.0 & other.0)
-    }
-
     pub(crate) fn iter(self) -> impl Iterator<Item = UrlClass> {
         (0..CLASSES as u8)
             .map(UrlClass)
