@@ -73,7 +73,7 @@ struct ClassTimes {
     usual: Option<Duration>,
     /// Lately.
     base: Option<Duration>,
-    /// True once a response was prompt under the limit.
+    /// True if a response was prompt under the limit, since the class was last all late.
     has_recovered: bool,
 }
 
@@ -214,7 +214,9 @@ impl ActiveLimit {
     /// cured that class, they have acknowledged requests that were still in the queue.
     pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
         let known = self.bypassing(now);
-        if self.times[class.index()].has_recovered && !known.contains(class) {
+        // Once for each recovery, because a class that hangs stays late.
+        let has_recovered = &mut self.times[class.index()].has_recovered;
+        if !known.contains(class) && std::mem::take(has_recovered) {
             self.bypassing = known.union(others);
             self.bypassing_end = now + BYPASS_MEMORY;
         }

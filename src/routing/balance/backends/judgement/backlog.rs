@@ -5,7 +5,7 @@
 //! that drains it, or an overload of the whole group.
 //!
 //! A group is overloaded if clients give up at all of its backends, or if the others fall behind
-//! while one is down or ejected. Then those that respond may be unable to take more, and would
+//! just after one has failed. Then those that respond may be unable to take more, and would
 //! eject each other in turn. So silence counts only while they have room. Late responses alone do
 //! not show that a backend has none, because a slow database causes them too. It must also have
 //! more requests waiting than it would respond to, at its current rate, well before their clients
@@ -96,7 +96,10 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
         }
         sign.seen.set(now);
     }
-    if group.backends().iter().any(has_failed)
+    if group
+        .backends()
+        .iter()
+        .any(|backend| has_failed(backend, now))
         && !overload.0.get().is_some_and(|times| times.is_decided(now))
         && let Some(patience) = group.auto_limit().patience_in_rising_queue()
     {
@@ -107,9 +110,12 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
     }
 }
 
-fn has_failed(backend: &Backend) -> bool {
-    let history = backend.load.reputation().history();
-    !backend.standing.latest_word().is_up() || history.is_some_and(is_ejected_silent)
+/// A backend that has been down for long does not explain why the others fall behind now.
+fn has_failed(backend: &Backend, now: MilliStamp) -> bool {
+    let reputation = backend.load.reputation();
+    let is_down = !backend.standing.latest_word().is_up();
+    is_down && reputation.good_response_age(now) < EXPIRY_MILLIS
+        || reputation.history().is_some_and(is_ejected_silent)
 }
 
 fn is_ejected_silent(history: &BackendHistory) -> bool {

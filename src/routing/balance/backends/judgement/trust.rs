@@ -231,6 +231,10 @@ impl Reputation {
         }
     }
 
+    pub(super) fn good_response_age(&self, now: MilliStamp) -> u32 {
+        self.last_good.age(now)
+    }
+
     pub(super) fn note_failure(&self, now: MilliStamp) {
         self.last_failure.set(now);
     }
