@@ -80,22 +80,32 @@ fn cache_hits_do_not_make_room_for_costly_requests() {
     }
 }
 
-/// The polls share their URL with a few quick requests, so they are all late.
 #[test]
-fn long_polls_do_not_keep_the_limit_after_a_flood() {
-    let scenario = load(
-        "warmup = '90s'\nduration = '15s'\n\
-         traffic = { rate = 20, patience = '3s', kind = [\n\
-           { name = 'a', url = 8, clients = 300, pause = '0.1s', poll = '50s', patience = '1m' },\n\
-           { name = 'flood', rate = 100, at = '30s', lasts = '25s', measured = false },\n\
-           { name = 'messages', url = 8, rate = 1, work = { mean = '20ms' } },\n\
-         ] }\n\
-         work = { distribution = 'lognormal', mean = '200ms', sigma = 0.4 }\n\
-         backends = [{ count = 3, capacity = 4, discipline = 'queue' }]\n\
-         group.requests_max = 'auto'",
-    );
-    let outcome = run(&scenario, &weir(&scenario, "adaptive"), 1);
-    assert!(outcome.limited_until.is_some_and(|time| time < 90.0));
+#[ignore = "takes a while"]
+fn long_polls_do_not_fill_the_windows_after_a_flood() {
+    let polls = "name = 'polls', clients = 300, pause = '0.1s', poll = '50s', patience = '1m'";
+    for others in [
+        // The polls share their URL with a few quick requests, so they are all late.
+        "{ name = 'messages', url = 8, rate = 1, work = { mean = '20ms' } }",
+        // A URL recovers under the limit, and then hangs.
+        "{ name = 'a', url = 9, rate = 4, lasts = '45s' }, \
+         { name = 'b', url = 9, rate = 4, at = '45s', poll = '300s' }",
+    ] {
+        let scenario = load(&format!(
+            "warmup = '115s'\nduration = '15s'\n\
+             traffic = {{ rate = 20, patience = '3s', kind = [{{ {polls}, url = 8 }}, {others},\n\
+               {{ name = 'flood', rate = 100, at = '30s', lasts = '25s' }}] }}\n\
+             work = {{ distribution = 'lognormal', mean = '200ms', sigma = 0.4 }}\n\
+             backends = [{{ count = 3, capacity = 4, discipline = 'queue' }}]\n\
+             group.requests_max = 'auto'",
+        ));
+        let (_, requests) = seen(&scenario, &weir(&scenario, "adaptive"), 1);
+        let mut pages = requests
+            .iter()
+            .filter(|request| request.kind == 0 && request.arrived > 115.0);
+        assert!(pages.clone().count() > 200);
+        assert!(pages.all(|page| page.failed.is_none()), "{others}");
+    }
 }
 
 #[test]

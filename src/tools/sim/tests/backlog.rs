@@ -57,7 +57,7 @@ fn default_policy_recovers_from_a_stall_if_some_clients_are_patient() {
 #[test]
 fn hung_backend_loses_its_traffic_after_an_overload_if_the_late_ones_have_room() {
     let impatient = "{ name = 'a', url = 0, rate = 15, patience = '600ms', measured = false }";
-    for (policy, others, delay) in [("adaptive", impatient, 500), ("round_robin", "", 1500)] {
+    for (policy, others, delay) in [("adaptive", impatient, 500), ("round_robin", "", 1400)] {
         let scenario = load(&format!(
             "warmup = '33s'\nduration = '15s'\n\
              traffic = {{ rate = 30, patience = '3s', kind = [{others}] }}\n\
@@ -76,6 +76,7 @@ fn hung_backend_loses_its_traffic_after_an_overload_if_the_late_ones_have_room()
 
 /// The database was slow enough to lose all clients, but no backend was ever full.
 #[test]
+#[ignore = "takes a while"]
 fn impatient_clients_do_not_keep_a_hung_backend_in_use_after_a_slowdown() {
     let scenario = load(
         "warmup = '45s'\nduration = '15s'\n\

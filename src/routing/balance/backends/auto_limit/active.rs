@@ -13,7 +13,7 @@ use weir_state::LimitPhase;
 use super::CappableClasses;
 use super::detector::Evidence;
 use super::window::Window;
-use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, WORK_MILLIS_MIN, late_after};
 
 /// The longest time until any backend has worked off its backlog.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
@@ -307,7 +307,7 @@ impl ActiveLimit {
             return;
         }
         let window = self.windows.get(&request.backend);
-        if self.bypassing(now).contains(request.class)
+        if self.may_bypass_queue(request.class, took, now)
             && !window.is_some_and(|window| window.is_next(request.number))
         {
             return self.withdraw(request, now);
@@ -375,6 +375,13 @@ impl ActiveLimit {
 
     fn is_proved(&self) -> bool {
         self.phase == LimitPhase::Limiting
+    }
+
+    /// Reports whether a response may have come from a cache.
+    fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
+        let is_too_quick =
+            took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
+        is_too_quick || self.bypassing(now).contains(class)
     }
 
     fn bypassing(&self, now: Duration) -> ClassSet {

@@ -75,6 +75,8 @@ struct Streak {
 
 struct LostClient {
     client: ClientMark,
+    /// The usual time of its request.
+    usual: Duration,
     waited: Duration,
     left: Duration,
 }
@@ -87,6 +89,8 @@ pub(super) struct Evidence {
     pub(super) delay: Duration,
     /// The least that a client waited before it gave up.
     pub(super) patience: Duration,
+    /// The median usual time of the requests that were given up, which one client cannot choose.
+    pub(super) work: Duration,
     /// The classes that have had late requests too, but also prompt ones.
     pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
@@ -132,7 +136,7 @@ impl Detector {
         self.streaks.keys().copied().collect()
     }
 
-    /// Returns the classes that have both late and prompt requests while `class` has only late ones.
+    /// Returns the classes that have late and prompt requests while `class` has only late ones.
     /// Long polls show nothing, and neither does one client, which may ask for costly work.
     pub(super) fn classes_that_bypass(&self, class: UrlClass) -> Option<ClassSet> {
         let streak = self.streaks.get(&class)?;
@@ -171,11 +175,14 @@ impl Detector {
             .iter()
             .filter(|(_, streak)| streak.is_long() && (streak.has_grown() || streak.was_reliable))
             .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
+        let mut lost_work: Vec<_> = self.lost.iter().map(|lost| lost.usual).collect();
+        lost_work.sort_unstable();
         Some(Evidence {
             class,
             usual: streak.usual,
             delay: streak.delay,
             patience: self.lost.iter().map(|lost| lost.waited).min()?,
+            work: *lost_work.get(lost_work.len() / 2)?,
             bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
         })
@@ -272,6 +279,7 @@ impl Detector {
         }
         self.lost.push(LostClient {
             client: sample.client,
+            usual: self.usual_time(sample.class).unwrap_or_default(),
             waited: sample.took,
             left: now,
         });

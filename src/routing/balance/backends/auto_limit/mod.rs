@@ -164,6 +164,7 @@ impl AutoLimit {
             usual,
             delay: Duration::ZERO,
             patience: 8 * usual,
+            work: usual,
             bypassing: ClassSet::default(),
             has_grown: true,
         };

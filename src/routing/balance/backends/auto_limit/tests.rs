@@ -55,6 +55,7 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         usual: USUAL,
         delay: millis(2000),
         patience: millis(2400),
+        work: USUAL,
         bypassing: ClassSet::default(),
         has_grown: true,
     };

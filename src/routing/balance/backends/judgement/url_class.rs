@@ -49,7 +49,7 @@ const MEMORY_MILLIS: f32 = 30_000.0;
 const FROZEN_MILLIS: u32 = 5000;
 
 /// A response that is quicker than this may come from a cache or a file, and need no worker.
-pub(super) const WORK_MILLIS_MIN: u32 = 20;
+pub(crate) const WORK_MILLIS_MIN: u32 = 20;
 
 /// A class that usually takes this long may consist of long polls.
 const POLL_MILLIS_MIN: u32 = 2000;
