@@ -100,10 +100,9 @@ impl LimitState {
     /// Adds a response or a lost client to the evidence. Returns false if there is none left where
     /// the sample comes from.
     pub(super) fn record(&mut self, sample: &ResponseWait) -> bool {
-        // A test compares its backend with the others.
-        if self
-            .active()
-            .is_some_and(|active| active.tests(sample.backend))
+        // A test compares its backend with the others, and a cache hit must not hide a late class.
+        if let Some(active) = self.active()
+            && (active.tests(sample.backend) || active.may_bypass_queue(sample.class, sample.took))
         {
             return true;
         }
@@ -115,13 +114,8 @@ impl LimitState {
         let detector = entry.get_mut();
         detector.record(sample, self.now);
         if let Some(active) = &mut self.active {
-            // A shorter delay may be chance.
-            if sample.is_late() && sample.took > active.evidence().patience / 2 {
-                active.add_late_classes(ClassSet::default().with(sample.class));
-            }
-            if let Some(others) = detector.classes_that_bypass(sample.class) {
-                active.note_bypassing(sample.class, others, self.now);
-            }
+            // One late request may be chance.
+            active.add_late_classes(detector.late_classes(2));
             active.compare(detector.newest_late(active.evidence().class), self.now);
         }
         if detector.is_empty() {
@@ -161,7 +155,7 @@ impl LimitState {
             before.or_else(|| group.history().usual_time(class))
         };
         let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
-        active.add_late_classes(detector.late_classes());
+        active.add_late_classes(detector.late_classes(1));
         self.activate(active);
         self.log_start(group);
     }
