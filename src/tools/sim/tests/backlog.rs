@@ -97,6 +97,29 @@ fn impatient_clients_do_not_keep_a_hung_backend_in_use_after_a_slowdown() {
     assert!(served >= 0.99, "{served}");
 }
 
+/// The delay looks like a queue, so the hung backend is used again. It is the only one that has had
+/// no late response, which must not make it the favourite.
+#[test]
+#[ignore = "takes a while"]
+fn hung_backend_gets_no_more_than_its_share_beside_a_database_that_stays_slow() {
+    let scenario = load(
+        "warmup = '40s'\nduration = '40s'\ntraffic = { rate = 30, patience = '3s' }\n\
+         work = { distribution = 'lognormal', mean = '200ms', sigma = 0.4 }\n\
+         backends = [{ count = 3, capacity = 1000, discipline = 'queue' }]\n\
+         failure = [\n\
+           { at = '10s', kind = 'hang', backend = 0 },\n\
+           { at = '15s', kind = 'delay', by = '2s', count = 3, lasts = '1.999s' },\n\
+           { at = '17s', kind = 'delay', by = '4s', count = 3, lasts = '1.999s' },\n\
+           { at = '19s', kind = 'delay', by = '6s', count = 3, lasts = '1.999s' },\n\
+           { at = '21s', kind = 'delay', by = '1.5s', count = 3 },\n\
+         ]",
+    );
+    for seed in 1..=4 {
+        let served = run(&scenario, &weir(&scenario, "adaptive"), seed).availability();
+        assert!(served > 0.66, "seed {seed}: {served}");
+    }
+}
+
 /// Round robin without ejection would serve two thirds.
 #[test]
 fn ejection_ends_if_it_makes_the_others_fall_behind() {

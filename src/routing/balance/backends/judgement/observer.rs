@@ -494,13 +494,15 @@ impl AttemptProgress {
         }
         // The quick heads of a failing backend may be followed by errors, and must not make the
         // others look slow.
-        let micros = if reputation.is_evidently_failing() || self.meets_overload(group, now) {
-            None
-        } else {
-            micros
-        };
+        let meets_overload = self.meets_overload(group, now);
+        let micros = micros.filter(|_| !reputation.is_evidently_failing() && !meets_overload);
         let norm = group.norm().for_worker(self.worker);
-        let (deviation, observation) = norm.compare(backend.slot, is_error, micros);
+        let (mut deviation, observation) = norm.compare(backend.slot, is_error, micros);
+        if unlikely(meets_overload) && !is_error {
+            // Otherwise it would keep the distrust from the start of the overload, and a backend
+            // that never responds would be preferred.
+            deviation.time = Some(0.0);
+        }
         let class = group.history().class(self.profile.class);
         reputation.observe(
             deviation,
