@@ -67,14 +67,45 @@ fn cache_hits_do_not_hide_a_flood() {
     assert!(outcome.availability() > 0.95, "{}", outcome.availability());
 }
 
-/// Before the flood, the URL has only had cache hits, and some of those are not very quick.
+/// Some responses of the URL need no worker, and take longer than most pages that do.
 #[test]
 fn cache_hits_do_not_make_room_for_costly_requests() {
-    let hits = "{ name = 'hits', rate = 60, url = 5, poll = '30ms', measured = false }";
     let costly = "{ name = 'costly', rate = 12, at = '10s', url = 5, keys = 1, measured = false, \
                   patience = '20s', work = { mean = '500ms' } }";
-    let outcome = served(36, 4, &format!("{hits}, {costly}"), "");
-    assert!(outcome.availability() > 0.8, "{}", outcome.availability());
+    // In the second case, all requests for the URL are late when the limit starts.
+    for hits in ["poll = '300ms'", "poll = '200ms', at = '17s'"] {
+        let hits = format!("{{ name = 'hits', rate = 40, url = 5, {hits}, measured = false }}");
+        let served = served(45, 4, &format!("{hits}, {costly}"), "").availability();
+        assert!(served > 0.8, "{hits}: {served}");
+    }
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn long_polls_do_not_fill_the_windows_after_a_flood() {
+    let polls = "name = 'polls', clients = 300, pause = '0.1s', poll = '50s', patience = '1m'";
+    for others in [
+        // The polls share their URL with a few quick requests, so they are all late.
+        "{ name = 'messages', url = 8, rate = 1, work = { mean = '20ms' } }",
+        // A URL recovers under the limit, and then hangs.
+        "{ name = 'a', url = 9, rate = 4, lasts = '45s' }, \
+         { name = 'b', url = 9, rate = 4, at = '45s', poll = '300s' }",
+    ] {
+        let scenario = load(&format!(
+            "warmup = '115s'\nduration = '15s'\n\
+             traffic = {{ rate = 20, patience = '3s', kind = [{{ {polls}, url = 8 }}, {others},\n\
+               {{ name = 'flood', rate = 100, at = '30s', lasts = '25s' }}] }}\n\
+             work = {{ distribution = 'lognormal', mean = '200ms', sigma = 0.4 }}\n\
+             backends = [{{ count = 3, capacity = 4, discipline = 'queue' }}]\n\
+             group.requests_max = 'auto'",
+        ));
+        let (_, requests) = seen(&scenario, &weir(&scenario, "adaptive"), 1);
+        let mut pages = requests
+            .iter()
+            .filter(|request| request.kind == 0 && request.arrived > 115.0);
+        assert!(pages.clone().count() > 200);
+        assert!(pages.all(|page| page.failed.is_none()), "{others}");
+    }
 }
 
 #[test]

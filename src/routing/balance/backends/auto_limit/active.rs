@@ -13,9 +13,7 @@ use weir_state::LimitPhase;
 use super::CappableClasses;
 use super::detector::Evidence;
 use super::window::Window;
-use crate::backends::judgement::{
-    CLASSES, ClassSet, LATE_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
-};
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, WORK_MILLIS_MIN, late_after};
 
 /// The longest time until any backend has worked off its backlog.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
@@ -33,6 +31,10 @@ const VERDICT_LENGTH: usize = 3;
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
+/// For how long a class counts as having a way past the queue. If that is wrong, long polls can
+/// fill the windows meanwhile.
+const BYPASS_MEMORY: Duration = Duration::from_secs(30);
+
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
 
@@ -45,6 +47,10 @@ pub(super) struct ActiveLimit {
     classes: ClassSet,
     /// Those of them that have been late, and have had no prompt response since.
     late: ClassSet,
+    /// Those that seem to have a way past the queue, such as a cache, and for how long that counts.
+    /// Their responses acknowledge no earlier request.
+    bypassing: ClassSet,
+    bypassing_end: Duration,
     times: [ClassTimes; CLASSES],
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
@@ -67,6 +73,8 @@ struct ClassTimes {
     usual: Option<Duration>,
     /// Lately.
     base: Option<Duration>,
+    /// True if a response was prompt under the limit, since the class was last all late.
+    has_recovered: bool,
 }
 
 /// A request that was sent under the limit.
@@ -107,7 +115,13 @@ impl ActiveLimit {
             deadline: now + DRAIN_MAX,
             classes: ClassSet::ALL.iter().filter(may_hide_delay).collect(),
             late: ClassSet::default(),
-            times: usual.map(|usual| ClassTimes { usual, base: usual }),
+            bypassing: evidence.bypassing,
+            bypassing_end: now + BYPASS_MEMORY,
+            times: usual.map(|usual| ClassTimes {
+                usual,
+                base: usual,
+                has_recovered: false,
+            }),
             windows: BTreeMap::new(),
             others: None,
             // So the requests of an earlier limit have lower numbers.
@@ -196,6 +210,18 @@ impl ActiveLimit {
         self.classes = self.classes.union(classes);
     }
 
+    /// Records that the `others` have had prompt responses while `class` had none. If the limit had
+    /// cured that class, they have acknowledged requests that were still in the queue.
+    pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
+        let known = self.bypassing(now);
+        // Once for each recovery, because a class that hangs stays late.
+        let has_recovered = &mut self.times[class.index()].has_recovered;
+        if !known.contains(class) && std::mem::take(has_recovered) {
+            self.bypassing = known.union(others);
+            self.bypassing_end = now + BYPASS_MEMORY;
+        }
+    }
+
     /// Reports whether a backend is the one that a test compares with the others.
     pub(super) fn tests(&self, backend: BackendSlot) -> bool {
         self.phase == LimitPhase::Testing && self.covers(backend)
@@ -210,15 +236,6 @@ impl ActiveLimit {
     pub(super) fn has_backlog(&self, backend: BackendSlot, now: Duration) -> bool {
         (self.phase == LimitPhase::Testing || self.is_draining(backend))
             && now < self.began + DRAIN_MAX
-    }
-
-    /// Reports whether a response may have come from a cache. A client can make a class of cache
-    /// hits look queued, so that is not enough if it is far quicker than the lost requests.
-    pub(super) fn may_bypass_queue(&self, class: UrlClass, took: Duration) -> bool {
-        let least = took.min(self.times[class.index()].usual.unwrap_or(took));
-        let is_too_quick =
-            least.as_millis() < WORK_MILLIS_MIN.into() && 4 * least < self.evidence.work;
-        took < LATE_MIN && (is_too_quick || !self.evidence.queued.contains(class))
     }
 
     pub(super) fn has_room(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
@@ -290,7 +307,7 @@ impl ActiveLimit {
             return;
         }
         let window = self.windows.get(&request.backend);
-        if self.may_bypass_queue(request.class, took)
+        if self.may_bypass_queue(request.class, took, now)
             && !window.is_some_and(|window| window.is_next(request.number))
         {
             return self.withdraw(request, now);
@@ -311,8 +328,9 @@ impl ActiveLimit {
         {
             self.count_quick(now.saturating_sub(took), now);
         }
-        let usual = self.times[request.class.index()].usual;
-        if usual.is_some_and(|usual| took <= late_after(usual)) {
+        let times = &mut self.times[request.class.index()];
+        if times.usual.is_some_and(|usual| took <= late_after(usual)) {
+            times.has_recovered = true;
             self.late = self.late.without(request.class);
         }
         self.adjust(request, took);
@@ -357,6 +375,21 @@ impl ActiveLimit {
 
     fn is_proved(&self) -> bool {
         self.phase == LimitPhase::Limiting
+    }
+
+    /// Reports whether a response may have come from a cache.
+    fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
+        let is_too_quick =
+            took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
+        is_too_quick || self.bypassing(now).contains(class)
+    }
+
+    fn bypassing(&self, now: Duration) -> ClassSet {
+        if now < self.bypassing_end {
+            self.bypassing
+        } else {
+            ClassSet::default()
+        }
     }
 
     fn covers(&self, backend: BackendSlot) -> bool {

@@ -35,8 +35,8 @@ const MEMORY: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Detector {
     streaks: BTreeMap<UrlClass, Streak>,
-    /// The delays of the current block of responses, and when it began.
-    block: Vec<Duration>,
+    /// The delays of the current block of responses with their classes, and when it began.
+    block: Vec<(Duration, UrlClass)>,
     block_began: Duration,
     /// The median delay of an earlier block, and when another replaces it.
     level: Duration,
@@ -67,6 +67,10 @@ struct Streak {
     /// the rise.
     rises: u8,
     has_responses: bool,
+    /// The client, if all were from the same.
+    only_client: Option<ClientMark>,
+    /// The classes whose streaks have ended meanwhile.
+    ended: ClassSet,
 }
 
 struct LostClient {
@@ -87,8 +91,8 @@ pub(super) struct Evidence {
     pub(super) patience: Duration,
     /// The median usual time of the requests that were given up, which one client cannot choose.
     pub(super) work: Duration,
-    /// The classes that have shown no way past the queue, because all their requests were late.
-    pub(super) queued: ClassSet,
+    /// The classes that have had late requests too, but also prompt ones.
+    pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
     pub(super) has_grown: bool,
 }
@@ -100,9 +104,9 @@ impl Detector {
         }
         self.lost_share += (f32::from(!sample.has_response) - self.lost_share) / 32.0;
         match (self.extend_streak(sample, now), sample.has_response) {
-            (Some(delay), true) => self.add_response(delay, now),
+            (Some(delay), true) => self.add_response(sample.class, delay, now),
             (Some(_), false) => self.add_lost(sample, now),
-            (None, true) => _ = self.streaks.remove(&sample.class),
+            (None, true) => self.end_streak(sample.class),
             (None, false) => {}
         }
     }
@@ -132,6 +136,14 @@ impl Detector {
         let streaks = self.streaks.iter();
         let late = streaks.filter(|(_, streak)| streak.length >= length);
         late.map(|(class, _)| *class).collect()
+    }
+
+    /// Returns the classes that have late and prompt requests while `class` has only late ones.
+    /// Long polls show nothing, and neither does one client, which may ask for costly work.
+    pub(super) fn classes_that_bypass(&self, class: UrlClass) -> Option<ClassSet> {
+        let streak = self.streaks.get(&class)?;
+        let is_telling = streak.is_long() && streak.was_reliable && streak.only_client.is_none();
+        Some(self.bypassing(streak)).filter(|others| is_telling && !others.is_empty())
     }
 
     pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
@@ -173,9 +185,16 @@ impl Detector {
             delay: streak.delay,
             patience: self.lost.iter().map(|lost| lost.waited).min()?,
             work: *lost_work.get(lost_work.len() / 2)?,
-            queued: self.late_classes(BLOCK_LENGTH),
+            bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
         })
+    }
+
+    /// Leaves out the classes that were only the last to become late.
+    fn bypassing(&self, streak: &Streak) -> ClassSet {
+        let is_late = |class| self.streaks.get(&class).is_some_and(Streak::is_long);
+        let ended = streak.ended.iter();
+        ended.filter(|class| !is_late(*class)).collect()
     }
 
     /// Adds a request to the streak of its class, and returns its delay. Returns `None` if it was
@@ -196,7 +215,10 @@ impl Detector {
             delay,
             rises: 0,
             has_responses: false,
+            only_client: Some(sample.client),
+            ended: ClassSet::default(),
         });
+        streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
@@ -207,20 +229,31 @@ impl Detector {
         Some(delay)
     }
 
-    fn add_response(&mut self, delay: Duration, now: Duration) {
+    /// Forgets the late responses of a class, which would hide the rise of the others.
+    fn end_streak(&mut self, class: UrlClass) {
+        if self.streaks.remove(&class).is_none() {
+            return;
+        }
+        self.block.retain(|(_, other)| *other != class);
+        for streak in self.streaks.values_mut() {
+            streak.ended = streak.ended.with(class);
+        }
+    }
+
+    fn add_response(&mut self, class: UrlClass, delay: Duration, now: Duration) {
         if self.block.is_empty() {
             self.block_began = now;
         }
         // This bounds the memory. If delays rise, the first ones of a block are its least.
         if self.block.len() < 8 * BLOCK_LENGTH {
-            self.block.push(delay);
+            self.block.push((delay, class));
         }
         if self.block.len() < BLOCK_LENGTH || now < self.block_began + BLOCK_TIME {
             return;
         }
         self.block.sort_unstable();
-        let least = self.block[0];
-        let median = self.block[self.block.len() / 2];
+        let (least, _) = self.block[0];
+        let (median, _) = self.block[self.block.len() / 2];
         let has_risen = least > self.level * 5 / 4;
         for streak in self.streaks.values_mut() {
             streak.delay = least;

@@ -165,7 +165,7 @@ impl AutoLimit {
             delay: Duration::ZERO,
             patience: 8 * usual,
             work: usual,
-            queued: ClassSet::ALL,
+            bypassing: ClassSet::default(),
             has_grown: true,
         };
         let size = size as f32 / group.backends().len().max(1) as f32;

@@ -100,9 +100,10 @@ impl LimitState {
     /// Adds a response or a lost client to the evidence. Returns false if there is none left where
     /// the sample comes from.
     pub(super) fn record(&mut self, sample: &ResponseWait) -> bool {
-        // A test compares its backend with the others, and a cache hit must not hide a late class.
-        if let Some(active) = self.active()
-            && (active.tests(sample.backend) || active.may_bypass_queue(sample.class, sample.took))
+        // A test compares its backend with the others.
+        if self
+            .active()
+            .is_some_and(|active| active.tests(sample.backend))
         {
             return true;
         }
@@ -114,8 +115,14 @@ impl LimitState {
         let detector = entry.get_mut();
         detector.record(sample, self.now);
         if let Some(active) = &mut self.active {
-            // One late request may be chance.
+            // One late request may be chance, unless it is very late.
             active.add_late_classes(detector.late_classes(2));
+            if sample.is_late() && sample.took > active.evidence().patience / 2 {
+                active.add_late_classes(ClassSet::default().with(sample.class));
+            }
+            if let Some(others) = detector.classes_that_bypass(sample.class) {
+                active.note_bypassing(sample.class, others, self.now);
+            }
             active.compare(detector.newest_late(active.evidence().class), self.now);
         }
         if detector.is_empty() {

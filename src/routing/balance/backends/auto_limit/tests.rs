@@ -56,7 +56,7 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         delay: millis(2000),
         patience: millis(2400),
         work: USUAL,
-        queued: ClassSet::default().with(page()),
+        bypassing: ClassSet::default(),
         has_grown: true,
     };
     let usual = |class| Some(if class == files() { millis(2) } else { USUAL });
