@@ -80,6 +80,26 @@ fn cache_hits_do_not_make_room_for_costly_requests() {
     }
 }
 
+/// The URL was prompt before, and its client now leaves before any request is late.
+#[test]
+fn client_that_leaves_at_once_does_not_get_past_the_limit() {
+    let before = "{ name = 'before', rate = 5, lasts = '10s', url = 5, measured = false }";
+    let costly = "{ name = 'costly', rate = 12, at = '10s', url = 5, keys = 1, measured = false, \
+                  patience = '50ms', work = { mean = '500ms' } }";
+    let served = served(36, 4, &format!("{before}, {costly}"), "").availability();
+    assert!(served > 0.95, "{served}");
+}
+
+/// The delay begins at 14 seconds, and then grows by a quarter of a second in each second.
+#[test]
+#[ignore = "takes a while"]
+fn flood_is_limited_if_a_pause_has_left_a_long_backlog() {
+    let flood = "{ name = 'flood', rate = 80, at = '10s', url = 0, keys = 1, measured = false }";
+    let pause = "[[failure]]\nkind = 'slow'\nfactor = 0.0001\nat = '10s'\nlasts = '14s'";
+    let served = served(120, 4, flood, pause).availability();
+    assert!(served > 0.95, "{served}");
+}
+
 #[test]
 #[ignore = "takes a while"]
 fn long_polls_do_not_fill_the_windows_after_a_flood() {

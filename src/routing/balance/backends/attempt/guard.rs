@@ -374,11 +374,11 @@ impl AbandonedWork {
     /// Returns how long the response of the backend is awaited.
     #[must_use]
     pub fn wait_max(&self) -> Duration {
-        match &self.slot {
-            Some(slot) if self.permits.iter().all(Option::is_none) => slot.wait_max(),
-            _ => None,
-        }
-        .unwrap_or(Self::HELD_MAX)
+        let of_slot = self.slot.as_ref().and_then(LimitSlot::wait_max);
+        of_slot
+            .or_else(|| self.measurement.as_ref()?.wait_max())
+            .filter(|_| self.permits.iter().all(Option::is_none))
+            .unwrap_or(Self::HELD_MAX)
     }
 
     /// Returns when the work is probably done, if the backend does not tell.

@@ -108,12 +108,13 @@ impl ActiveLimit {
         let may_hide_delay = |class: &UrlClass| {
             usual[class.index()].is_none_or(|usual| late_after(usual) > evidence.delay)
         };
+        let slow = ClassSet::ALL.iter().filter(may_hide_delay).collect();
         let mut active = ActiveLimit {
             evidence,
             phase,
             began: now,
             deadline: now + DRAIN_MAX,
-            classes: ClassSet::ALL.iter().filter(may_hide_delay).collect(),
+            classes: evidence.bypassing.union(slow),
             late: ClassSet::default(),
             bypassing: evidence.bypassing,
             bypassing_end: now + BYPASS_MEMORY,
@@ -203,6 +204,10 @@ impl ActiveLimit {
             }
             None => _ = self.others.get_or_insert(Window::new(INITIAL_SIZE)),
         }
+    }
+
+    pub(super) fn add_class(&mut self, class: UrlClass) {
+        self.classes = self.classes.with(class);
     }
 
     pub(super) fn add_late_classes(&mut self, classes: ClassSet) {

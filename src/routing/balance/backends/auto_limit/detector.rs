@@ -16,7 +16,8 @@ const BLOCK_LENGTH: usize = 8;
 const BLOCK_TIME: Duration = Duration::from_millis(500);
 
 /// The delay has risen if the least of a block exceeds the median of an earlier one by a quarter.
-/// That one is up to this old, because backends that share their CPU slow down gradually.
+/// That one is up to this old, because backends that share their CPU slow down gradually. It may
+/// also be twice as old as its delay, or a long queue could never grow quickly enough.
 const LEVEL_TIME: Duration = Duration::from_secs(4);
 
 /// The number of times that the delay must have risen. A step makes one.
@@ -69,7 +70,7 @@ struct Streak {
     has_responses: bool,
     /// The client, if all were from the same.
     only_client: Option<ClientMark>,
-    /// The classes whose streaks have ended meanwhile.
+    /// The classes that have had a similar delay meanwhile, and then a prompt response.
     ended: ClassSet,
 }
 
@@ -231,12 +232,14 @@ impl Detector {
 
     /// Forgets the late responses of a class, which would hide the rise of the others.
     fn end_streak(&mut self, class: UrlClass) {
-        if self.streaks.remove(&class).is_none() {
+        let Some(ended) = self.streaks.remove(&class) else {
             return;
-        }
+        };
         self.block.retain(|(_, other)| *other != class);
         for streak in self.streaks.values_mut() {
-            streak.ended = streak.ended.with(class);
+            if 2 * ended.delay >= streak.delay {
+                streak.ended = streak.ended.with(class);
+            }
         }
     }
 
@@ -267,7 +270,7 @@ impl Detector {
             self.level_end = if self.level.is_zero() {
                 now
             } else {
-                now + LEVEL_TIME
+                now + LEVEL_TIME.max(2 * median)
             };
             self.level = median;
         }

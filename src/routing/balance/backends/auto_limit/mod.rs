@@ -108,6 +108,7 @@ pub(super) struct LimitSlot {
 pub(super) struct AbandonedWait {
     limit: Arc<AutoLimit>,
     sample: ResponseWait,
+    can_start_limit: bool,
 }
 
 impl AutoLimit {
@@ -305,6 +306,15 @@ impl AutoLimit {
         if sample.is_late() {
             self.record(&sample, group, now_micros);
         }
+        // A class whose clients leave early is never late, but may be what fills the backends.
+        let limited = self.limited_classes();
+        if !limited.is_empty() && !limited.contains(profile.class) {
+            self.change(now_micros, |state| {
+                if let Some(active) = state.active_mut() {
+                    active.add_class(profile.class);
+                }
+            });
+        }
     }
 
     fn record(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
@@ -339,6 +349,7 @@ impl AutoLimit {
         Some(AbandonedWait {
             limit: Arc::clone(self),
             sample,
+            can_start_limit: has_auto_limit(group),
         })
     }
 
@@ -453,6 +464,11 @@ impl Drop for LimitSlot {
 }
 
 impl AbandonedWait {
+    /// Returns how long the response is worth waiting for: as long as a limit would drain.
+    pub(super) fn wait_max(&self) -> Option<Duration> {
+        self.can_start_limit.then_some(DRAIN_MAX)
+    }
+
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
         self.sample.took = Duration::from_micros(micros);
         self.limit

@@ -88,6 +88,12 @@ impl LimitState {
                 detector.expire(now);
                 !detector.is_empty()
             });
+            // No sample would end a test whose evidence has expired.
+            if let Some(active) = &mut self.active {
+                let group = self.detectors.get(&None);
+                let class = active.evidence().class;
+                active.compare(group.and_then(|group| group.newest_late(class)), now);
+            }
         }
         self.now = self.now.max(now);
         let Some(conclusion) = self.active().and_then(|active| active.conclusion(self.now)) else {
