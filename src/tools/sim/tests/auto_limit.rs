@@ -101,6 +101,42 @@ fn flood_is_limited_if_a_pause_has_left_a_long_backlog() {
 }
 
 #[test]
+fn cancelled_requests_for_a_prompt_url_do_not_defeat_the_limit() {
+    let prompt = "url = 5, poll = '80ms', measured = false";
+    let kinds = format!(
+        "{{ name = 'files', rate = 20, {prompt} }}, \
+         {{ name = 'cancelled', rate = 1, keys = 1, patience = '1ms', {prompt} }}, {}",
+        tenant(140, 10)
+    );
+    let served = served(25, 4, &kinds, "").availability();
+    assert!(served > 0.95, "{served}");
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn limit_ends_after_a_flood_beside_long_polls_at_one_backend() {
+    for rate in [2, 10] {
+        let scenario = load(&format!(
+            "warmup = '170s'\nduration = '15s'\n\
+             traffic = {{ rate = 20, patience = '2s', kind = [\n\
+               {{ name = 'polls', rate = {rate}, poll = '25s', patience = '1m' }},\n\
+               {{ name = 'flood', url = 0, rate = 120, at = '90s', lasts = '20s', keys = 1 }},\n\
+             ] }}\n\
+             work = {{ distribution = 'lognormal', mean = '50ms', sigma = 0.5 }}\n\
+             backends = [{{ capacity = 4, discipline = 'queue' }}]\n\
+             group.requests_max = 'auto'",
+        ));
+        for seed in 2..=4 {
+            let end = run(&scenario, &weir(&scenario, "adaptive"), seed).limited_until;
+            assert!(
+                end.is_some_and(|end| end < 180.0),
+                "{rate}/s, seed {seed}: {end:?}"
+            );
+        }
+    }
+}
+
+#[test]
 #[ignore = "takes a while"]
 fn long_polls_do_not_fill_the_windows_after_a_flood() {
     let polls = "name = 'polls', clients = 300, pause = '0.1s', poll = '50s', patience = '1m'";

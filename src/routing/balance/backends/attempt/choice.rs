@@ -63,7 +63,7 @@ pub(super) fn within_windows(
     let has_key = group.needs_key() && request.affinity.place.is_some();
     group
         .auto_limit()
-        .with_windows(class, request.now_micros, |has_room| {
+        .with_windows(group, class, request.now_micros, |has_room| {
             if has_room(preferred.slot) {
                 return Ok(index);
             }

@@ -12,8 +12,10 @@ use weir_state::LimitPhase;
 
 use super::CappableClasses;
 use super::detector::Evidence;
-use super::window::Window;
-use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, WORK_MILLIS_MIN, late_after};
+use super::window::{PendingRequest, Window};
+use crate::backends::judgement::{
+    CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
+};
 
 /// The longest time until any backend has worked off its backlog.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
@@ -23,6 +25,9 @@ const PROOF_MAX: Duration = Duration::from_secs(10);
 
 /// The limit ends when no request has waited for this long.
 const IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// A small window causes brief waits even without an overload, so they count only for this long.
+const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
 
 /// This many quick responses in a row prove the queue. As many slow ones that have met no queue
 /// refute it.
@@ -43,6 +48,8 @@ pub(super) struct ActiveLimit {
     phase: LimitPhase,
     began: Duration,
     deadline: Duration,
+    /// When the waits were last more than brief.
+    congested: Duration,
     /// The classes that wait for the limit.
     classes: ClassSet,
     /// Those of them that have been late, and have had no prompt response since.
@@ -114,6 +121,7 @@ impl ActiveLimit {
             phase,
             began: now,
             deadline: now + DRAIN_MAX,
+            congested: now,
             classes: evidence.bypassing.union(slow),
             late: ClassSet::default(),
             bypassing: evidence.bypassing,
@@ -206,10 +214,6 @@ impl ActiveLimit {
         }
     }
 
-    pub(super) fn add_class(&mut self, class: UrlClass) {
-        self.classes = self.classes.with(class);
-    }
-
     pub(super) fn add_late_classes(&mut self, classes: ClassSet) {
         self.late = self.late.union(classes);
         self.classes = self.classes.union(classes);
@@ -272,7 +276,11 @@ impl ActiveLimit {
             return None;
         }
         let is_proved = self.is_proved();
-        let base = self.times[class.index()].base.unwrap_or_default();
+        let ClassTimes { usual, base, .. } = self.times[class.index()];
+        let is_slow = |time: Duration| time.as_millis() >= POLL_MILLIS_MIN.into();
+        // If the queue has shown in a slow class, such requests are the work itself.
+        let may_be_poll = usual.max(base).is_some_and(is_slow) && !is_slow(self.evidence.usual);
+        let time = base.filter(|_| !may_be_poll).unwrap_or(self.evidence.usual);
         let window = match self.windows.entry(backend) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.others.clone()?),
@@ -280,12 +288,12 @@ impl ActiveLimit {
         // Before the proof, only a few probes can be ahead of it.
         let met_no_queue = window.is_drained() && (window.is_empty() || !is_proved);
         self.newest += 1;
-        window.push(
-            self.newest,
-            PROBE_INTERVAL_MIN.max(2 * base),
-            is_proved,
-            now,
-        );
+        let pending = PendingRequest {
+            number: self.newest,
+            may_be_poll,
+            probe_interval: PROBE_INTERVAL_MIN.max(2 * time),
+        };
+        window.push(pending, is_proved, now);
         let request = SentRequest {
             backend,
             class,
@@ -357,9 +365,12 @@ impl ActiveLimit {
         }
     }
 
-    /// Records that a request waits for the limit.
-    pub(super) fn note_waiting(&mut self, now: Duration) {
-        if self.is_proved() {
+    /// Records that a request waits for the limit, and whether the queue has been in use for long.
+    pub(super) fn note_waiting(&mut self, is_congested: bool, now: Duration) {
+        if is_congested {
+            self.congested = now;
+        }
+        if self.is_proved() && now < self.congested + BRIEF_WAITS_MAX {
             self.deadline = self.deadline.max(now + IDLE_MAX);
         }
     }

@@ -265,7 +265,8 @@ impl Detector {
         if has_risen {
             self.risen = now;
         }
-        if has_risen || now >= self.level_end {
+        // Long polls can leave a level far above the delay of a new queue.
+        if has_risen || now >= self.level_end || 2 * median < self.level {
             // After a step, the quickest responses come first, so the first block is too low.
             self.level_end = if self.level.is_zero() {
                 now

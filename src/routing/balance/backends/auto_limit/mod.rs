@@ -108,7 +108,7 @@ pub(super) struct LimitSlot {
 pub(super) struct AbandonedWait {
     limit: Arc<AutoLimit>,
     sample: ResponseWait,
-    can_start_limit: bool,
+    is_patient: bool,
 }
 
 impl AutoLimit {
@@ -186,11 +186,12 @@ impl AutoLimit {
         let is_awaited = self
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
+        let is_congested = self.queue.congestion(now_micros).is_some();
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
             if is_awaited {
-                active.note_waiting(now);
+                active.note_waiting(is_congested, now);
                 if let room @ 1.. = active.total_room(now) {
                     self.queue.release_many(FreedCapacity::Request, room as u32);
                 }
@@ -224,6 +225,7 @@ impl AutoLimit {
     /// request waits for a test, which ends instead.
     pub(super) fn with_windows<R>(
         &self,
+        group: &Group,
         class: UrlClass,
         now_micros: u64,
         mut choose: impl FnMut(&dyn Fn(BackendSlot) -> bool) -> Result<R, NoPick>,
@@ -239,7 +241,8 @@ impl AutoLimit {
                 return choose(&|_| true);
             }
             if chosen.is_err() {
-                active.note_waiting(now);
+                // Without a queue, every request that finds no room is lost.
+                active.note_waiting(group.queue().limits.length_max == 0, now);
             }
             chosen
         })
@@ -306,15 +309,6 @@ impl AutoLimit {
         if sample.is_late() {
             self.record(&sample, group, now_micros);
         }
-        // A class whose clients leave early is never late, but may be what fills the backends.
-        let limited = self.limited_classes();
-        if !limited.is_empty() && !limited.contains(profile.class) {
-            self.change(now_micros, |state| {
-                if let Some(active) = state.active_mut() {
-                    active.add_class(profile.class);
-                }
-            });
-        }
     }
 
     fn record(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
@@ -337,7 +331,10 @@ impl AutoLimit {
         profile: RequestProfile,
         micros: u64,
     ) -> Option<AbandonedWait> {
-        if !ClassSet::from_bits(self.watched.load(Relaxed)).contains(profile.class) {
+        // A class whose clients leave early is never late, but may be what fills the backends.
+        let watched = ClassSet::from_bits(self.watched.load(Relaxed));
+        let is_suspect = !watched.is_empty() && has_auto_limit(group);
+        if !is_suspect && !watched.contains(profile.class) {
             return None;
         }
         let sample = ResponseWait::new(group, backend, profile, micros);
@@ -349,7 +346,8 @@ impl AutoLimit {
         Some(AbandonedWait {
             limit: Arc::clone(self),
             sample,
-            can_start_limit: has_auto_limit(group),
+            // Under a fixed limit, others may need its connection.
+            is_patient: has_auto_limit(group) && !group.queue().fairness.is_limited(),
         })
     }
 
@@ -466,7 +464,7 @@ impl Drop for LimitSlot {
 impl AbandonedWait {
     /// Returns how long the response is worth waiting for: as long as a limit would drain.
     pub(super) fn wait_max(&self) -> Option<Duration> {
-        self.can_start_limit.then_some(DRAIN_MAX)
+        self.is_patient.then_some(DRAIN_MAX)
     }
 
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {

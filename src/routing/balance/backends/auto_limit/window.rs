@@ -1,19 +1,21 @@
 //! The requests that one backend may have without acknowledging them.
 //!
 //! As in TCP, a response acknowledges every request that the backend got earlier, because those
-//! have left its queue. So long polls, uploads and requests that hang need no rules of their own.
+//! have left its queue. So long polls, uploads and requests that hang do not use up the window.
 //! A response that may have bypassed the queue acknowledges only its own request.
 
 use std::collections::VecDeque;
 use std::time::Duration;
+
+use crate::backends::judgement::LATE_MIN;
 
 /// A late response leaves at most this share of the window.
 const DECREASE: f32 = 0.7;
 
 #[derive(Clone)]
 pub(super) struct Window {
-    /// The numbers of the unacknowledged requests, in ascending order.
-    unacknowledged: VecDeque<u64>,
+    /// In the order of their numbers.
+    unacknowledged: VecDeque<PendingRequest>,
     size: f32,
     /// The newest request at the last decrease. `None` before the first, while the size doubles.
     decreased_at: Option<u64>,
@@ -21,6 +23,15 @@ pub(super) struct Window {
     is_drained: bool,
     /// When it gets a request even if it has no room.
     probe_due: Duration,
+    /// The same while it has only long polls, which nothing but a probe would acknowledge soon.
+    early_probe_due: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct PendingRequest {
+    pub(super) number: u64,
+    pub(super) may_be_poll: bool,
+    pub(super) probe_interval: Duration,
 }
 
 /// What a response has acknowledged.
@@ -38,6 +49,7 @@ impl Window {
             decreased_at: None,
             is_drained: false,
             probe_due: Duration::ZERO,
+            early_probe_due: Duration::ZERO,
         }
     }
 
@@ -63,7 +75,10 @@ impl Window {
         let free = self
             .size(is_proved)
             .saturating_sub(self.unacknowledged.len());
-        free.max(usize::from(now >= self.probe_due))
+        let mut pending = self.unacknowledged.iter();
+        let is_probe_due = now >= self.probe_due
+            || is_proved && now >= self.early_probe_due && pending.all(|one| one.may_be_poll);
+        free.max(is_probe_due.into())
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -76,13 +91,13 @@ impl Window {
 
     /// Reports whether the backend has acknowledged everything that it got before this request.
     pub(super) fn is_next(&self, number: u64) -> bool {
-        self.is_drained && self.unacknowledged.front() == Some(&number)
+        self.is_drained && self.position(number) == Some(0)
     }
 
-    /// Counts a request. Without a response, probes follow after one, two and four `interval`s.
-    pub(super) fn push(&mut self, number: u64, interval: Duration, is_proved: bool, now: Duration) {
+    /// Counts a request. Without a response, probes follow after one, two and four intervals.
+    pub(super) fn push(&mut self, request: PendingRequest, is_proved: bool, now: Duration) {
         let had_room = self.room(is_proved, now) > 0;
-        self.unacknowledged.push_back(number);
+        self.unacknowledged.push_back(request);
         // Otherwise late answers to challenges could put off the next probe for good.
         if !had_room {
             return;
@@ -91,12 +106,14 @@ impl Window {
             .unacknowledged
             .len()
             .saturating_sub(self.size(is_proved));
-        self.probe_due = now + interval * (1 << probes.min(2));
+        let intervals = 1 << probes.min(2);
+        self.probe_due = now + request.probe_interval * intervals;
+        self.early_probe_due = now + LATE_MIN * intervals;
     }
 
     /// Removes a request that has ended without showing anything about the queue.
     pub(super) fn withdraw(&mut self, number: u64) {
-        if let Ok(position) = self.unacknowledged.binary_search(&number) {
+        if let Some(position) = self.position(number) {
             self.unacknowledged.remove(position);
         }
     }
@@ -105,7 +122,7 @@ impl Window {
     /// because a later request has overtaken it or it has waited behind the backlog.
     pub(super) fn acknowledge(&mut self, number: u64) -> Option<Acknowledgement> {
         let was_full = self.unacknowledged.len() >= self.size as usize;
-        let requests = self.unacknowledged.binary_search(&number).ok()? + 1;
+        let requests = self.position(number)? + 1;
         self.unacknowledged.drain(..requests);
         let was_drained = std::mem::replace(&mut self.is_drained, true);
         was_drained.then_some(Acknowledgement { requests, was_full })
@@ -129,5 +146,10 @@ impl Window {
             self.size = (self.size * DECREASE.min(lateness.recip())).max(1.0);
             self.decreased_at = Some(newest);
         }
+    }
+
+    fn position(&self, number: u64) -> Option<usize> {
+        let pending = &self.unacknowledged;
+        pending.binary_search_by_key(&number, |one| one.number).ok()
     }
 }

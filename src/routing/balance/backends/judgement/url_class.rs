@@ -52,7 +52,7 @@ const FROZEN_MILLIS: u32 = 5000;
 pub(crate) const WORK_MILLIS_MIN: u32 = 20;
 
 /// A class that usually takes this long may consist of long polls.
-const POLL_MILLIS_MIN: u32 = 2000;
+pub(crate) const POLL_MILLIS_MIN: u32 = 2000;
 
 /// A class is mixed if at least this share of its responses need a worker, and as many do not.
 const MIXED_SHARE_MIN: f32 = 1.0 / 16.0;
