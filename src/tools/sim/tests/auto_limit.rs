@@ -80,6 +80,26 @@ fn cache_hits_do_not_make_room_for_costly_requests() {
     }
 }
 
+/// The URL has always been slow, so only the delay of the pages shows that it fills the backend.
+#[test]
+#[ignore = "takes a while"]
+fn slow_url_from_many_addresses_keeps_its_cap_while_the_others_are_prompt() {
+    let slow = "url = 5, patience = '30s', measured = false, \
+                work = { distribution = 'lognormal', mean = '3s', sigma = 0.3 }";
+    let scenario = load(&format!(
+        "warmup = '150s'\nduration = '100s'\n\
+         traffic = {{ rate = 20, patience = '2s', kind = [\n\
+           {{ name = 'usual', rate = 0.3, {slow} }},\n\
+           {{ name = 'flood', rate = 3, at = '60s', keys = 500, {slow} }},\n\
+         ] }}\n\
+         work = {{ distribution = 'lognormal', mean = '50ms', sigma = 0.3 }}\n\
+         backends = [{{ capacity = 4, discipline = 'queue' }}]\n\
+         group.requests_max = 'auto'",
+    ));
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    assert!(served > 0.7, "{served}");
+}
+
 /// The URL was prompt before, and its client now leaves before any request is late.
 #[test]
 fn client_that_leaves_at_once_does_not_get_past_the_limit() {

@@ -40,6 +40,10 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// fill the windows meanwhile.
 const BYPASS_MEMORY: Duration = Duration::from_secs(30);
 
+/// For how long a class stays costly after a far quicker one was late. Its cap cures that class,
+/// and must not end at once for that reason.
+const COSTLY_MEMORY: Duration = Duration::from_secs(15);
+
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
 
@@ -82,6 +86,8 @@ struct ClassTimes {
     base: Option<Duration>,
     /// True if a response was prompt under the limit, since the class was last all late.
     has_recovered: bool,
+    /// Until when it may have a cap for the sake of a quicker class.
+    costly_end: Duration,
 }
 
 /// A request that was sent under the limit.
@@ -130,6 +136,7 @@ impl ActiveLimit {
                 usual,
                 base: usual,
                 has_recovered: false,
+                costly_end: Duration::ZERO,
             }),
             windows: BTreeMap::new(),
             others: None,
@@ -181,17 +188,25 @@ impl ActiveLimit {
     }
 
     /// Returns the classes that may be what keeps the workers busy, once the queue is proved.
-    pub(super) fn cappable(&self) -> Option<CappableClasses> {
-        let base = |class: UrlClass| self.times[class.index()].base;
-        let quickest = self.late.iter().filter_map(base).min();
-        let costly = self.classes.iter().filter(|class| {
-            base(*class)
+    pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
+        let quickest = self
+            .late
+            .iter()
+            .filter_map(|class| self.times[class.index()].base)
+            .min();
+        for times in &mut self.times {
+            if times
+                .base
                 .zip(quickest)
                 .is_some_and(|(own, quickest)| own > 3 * quickest)
-        });
+            {
+                times.costly_end = now + COSTLY_MEMORY;
+            }
+        }
+        let is_costly = |class: &UrlClass| now < self.times[class.index()].costly_end;
         self.is_proved().then(|| CappableClasses {
             late: self.late,
-            costly: costly.collect(),
+            costly: self.classes.iter().filter(is_costly).collect(),
         })
     }
 
@@ -326,7 +341,9 @@ impl ActiveLimit {
             return self.withdraw(request, now);
         }
         if !self.is_proved() {
-            self.deadline = self.deadline.min(now + PROOF_MAX);
+            // The checks follow one another, so slow ones need longer.
+            let time = PROOF_MAX.max(2 * VERDICT_LENGTH as u32 * self.evidence.usual);
+            self.deadline = self.deadline.min(now + time);
             if self.is_draining(request.backend)
                 && self.quick_time(request.class).is_some()
                 && let Some(usual) = self.times[request.class.index()].usual

@@ -196,7 +196,7 @@ impl AutoLimit {
                     self.queue.release_many(FreedCapacity::Request, room as u32);
                 }
             }
-            active.cappable()
+            active.cappable(now)
         })
     }
 
