@@ -382,7 +382,7 @@ impl ActiveLimit {
         }
     }
 
-    /// Records that a request waits for the limit, and whether the queue has been in use for long.
+    /// Records that a request waits for the limit, and whether the queue is full or never empties.
     pub(super) fn note_waiting(&mut self, is_congested: bool, now: Duration) {
         if is_congested {
             self.congested = now;

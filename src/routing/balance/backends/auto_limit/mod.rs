@@ -241,8 +241,8 @@ impl AutoLimit {
                 return choose(&|_| true);
             }
             if chosen.is_err() {
-                // Without a queue, every request that finds no room is lost.
-                active.note_waiting(group.queue().limits.length_max == 0, now);
+                // A very short queue empties all the time, even while it rejects requests.
+                active.note_waiting(self.queue.len() >= group.queue().limits.length_max, now);
             }
             chosen
         })
