@@ -58,10 +58,9 @@ pub(super) struct ActiveLimit {
     classes: ClassSet,
     /// Those of them that have been late, and have had no prompt response since.
     late: ClassSet,
-    /// Those that seem to have a way past the queue, such as a cache, and for how long that counts.
+    /// Those that seem to have a way past the queue, such as a cache, and until when that counts.
     /// Their responses acknowledge no earlier request.
-    bypassing: ClassSet,
-    bypassing_end: Duration,
+    bypassing: (ClassSet, Duration),
     times: [ClassTimes; CLASSES],
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
@@ -130,8 +129,7 @@ impl ActiveLimit {
             congested: now,
             classes: evidence.bypassing.union(slow),
             late: ClassSet::default(),
-            bypassing: evidence.bypassing,
-            bypassing_end: now + BYPASS_MEMORY,
+            bypassing: (evidence.bypassing, now + BYPASS_MEMORY),
             times: usual.map(|usual| ClassTimes {
                 usual,
                 base: usual,
@@ -241,8 +239,7 @@ impl ActiveLimit {
         // Once for each recovery, because a class that hangs stays late.
         let has_recovered = &mut self.times[class.index()].has_recovered;
         if !known.contains(class) && std::mem::take(has_recovered) {
-            self.bypassing = known.union(others);
-            self.bypassing_end = now + BYPASS_MEMORY;
+            self.bypassing = (known.union(others), now + BYPASS_MEMORY);
         }
     }
 
@@ -418,8 +415,9 @@ impl ActiveLimit {
     }
 
     fn bypassing(&self, now: Duration) -> ClassSet {
-        if now < self.bypassing_end {
-            self.bypassing
+        let (classes, end) = self.bypassing;
+        if now < end {
+            classes
         } else {
             ClassSet::default()
         }
