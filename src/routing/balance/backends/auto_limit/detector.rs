@@ -235,12 +235,19 @@ impl Detector {
         let Some(ended) = self.streaks.remove(&class) else {
             return;
         };
-        self.block.retain(|(_, other)| *other != class);
+        if self.has_reliable_class() {
+            self.block.retain(|(_, other)| *other != class);
+        }
         for streak in self.streaks.values_mut() {
             if 2 * ended.delay >= streak.delay {
                 streak.ended = streak.ended.with(class);
             }
         }
+    }
+
+    /// Without one, all late requests may be long polls, whose delays rise and fall by chance.
+    fn has_reliable_class(&self) -> bool {
+        self.streaks.values().any(|streak| streak.was_reliable)
     }
 
     fn add_response(&mut self, class: UrlClass, delay: Duration, now: Duration) {
@@ -266,7 +273,8 @@ impl Detector {
             self.risen = now;
         }
         // Long polls can leave a level far above the delay of a new queue.
-        if has_risen || now >= self.level_end || 2 * median < self.level {
+        let has_fallen = 2 * median < self.level && self.has_reliable_class();
+        if has_risen || has_fallen || now >= self.level_end {
             // After a step, the quickest responses come first, so the first block is too low.
             self.level_end = if self.level.is_zero() {
                 now
