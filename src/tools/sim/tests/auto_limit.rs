@@ -236,7 +236,8 @@ fn limit_does_no_harm_to_generated_traffic() {
     let first = number("WEIR_SEED", 0);
     let mut report = String::new();
     // Four of a few clients give up together by chance; clients leave after about the usual time.
-    let regressions = [9_101_651, 9_800_905];
+    // In the last three, long polls begin together with the node.
+    let regressions = [9_101_651, 9_800_905, 1130, 1646, 1788];
     for seed in (first..first + number("WEIR_SEEDS", 100)).chain(regressions) {
         let text = draw_mix(seed);
         let served = |keys: &str| {

@@ -264,7 +264,10 @@ impl Detector {
         self.block.sort_unstable();
         let (least, _) = self.block[0];
         let (median, _) = self.block[self.block.len() / 2];
-        let has_risen = least > self.level * 5 / 4;
+        let (greatest, _) = self.block[self.block.len() - 1];
+        // A queue delays all requests alike. Polls that have just begun grow too, but unevenly.
+        let may_be_queue = greatest < least * 2 || self.has_reliable_class();
+        let has_risen = least > self.level * 5 / 4 && may_be_queue;
         for streak in self.streaks.values_mut() {
             streak.delay = least;
             streak.rises = streak.rises.saturating_add(has_risen.into());
