@@ -266,7 +266,9 @@ impl Detector {
         let (median, _) = self.block[self.block.len() / 2];
         let (greatest, _) = self.block[self.block.len() - 1];
         // A queue delays all requests alike. Polls that have just begun grow too, but unevenly.
-        let may_be_queue = greatest < least * 2 || self.has_reliable_class();
+        // The first block spans the start of the delay, so it is never even.
+        let is_even = greatest < least * 2 || self.level.is_zero();
+        let may_be_queue = is_even || self.has_reliable_class();
         let has_risen = least > self.level * 5 / 4 && may_be_queue;
         for streak in self.streaks.values_mut() {
             streak.delay = least;
