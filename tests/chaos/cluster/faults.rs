@@ -183,13 +183,19 @@ impl Stage {
         }
     }
 
-    /// Has the node with the newest epoch write its configuration to etcd.
+    /// Has the node with the newest epoch write its configuration to etcd. If the response is
+    /// lost, the changes that follow can make every further attempt conflict, so it is also enough
+    /// that all nodes trust the store again.
     fn restore_store(&self) {
         eventually_within(PATIENCE, "the store is restored", || {
             let epoch = |node: &&Node| node.page("/v1/status")?["epoch"]["published"].as_u64();
             let newest = self.nodes.iter().max_by_key(epoch).unwrap();
             let restored = newest.ask("POST", "/v1/store/restore", None);
-            restored.is_ok_and(|reply| reply.status() == 200)
+            let trusts_store = |node: &Node| {
+                let status = node.page("/v1/status");
+                status.is_some_and(|status| status["store"]["sight"] == "current")
+            };
+            restored.is_ok_and(|reply| reply.status() == 200) || self.nodes.iter().all(trusts_store)
         });
     }
 
