@@ -4,6 +4,7 @@ use super::*;
 use crate::rng::{Purpose, Rng};
 use crate::scenario::SiteIncident;
 use crate::scoreboard::SiteComparison;
+use crate::scoreboard::site::{GeneratedSite, LENGTH, ONSET, SiteDraws};
 
 /// Runs 20 requests a second that take 50 ms, beside the `kinds`. Clients leave after a second.
 fn served(warmup: u32, workers: u32, kinds: &str, more: &str) -> RunResult {
@@ -81,23 +82,48 @@ fn cache_hits_do_not_make_room_for_costly_requests() {
 }
 
 /// The URL has always been slow, so only the delay of the pages shows that it fills the backend.
-#[test]
-#[ignore = "takes a while"]
-fn slow_url_from_many_addresses_keeps_its_cap_while_the_others_are_prompt() {
+/// Returns the share of the pages that are served 90 s into a flood of requests that take 3 s.
+fn served_beside_slow_flood(pages: u32, addresses: u32, seed: u64) -> f64 {
     let slow = "url = 5, patience = '30s', measured = false, \
                 work = { distribution = 'lognormal', mean = '3s', sigma = 0.3 }";
     let scenario = load(&format!(
         "warmup = '150s'\nduration = '100s'\n\
-         traffic = {{ rate = 20, patience = '2s', kind = [\n\
+         traffic = {{ rate = {pages}, patience = '2s', kind = [\n\
            {{ name = 'usual', rate = 0.3, {slow} }},\n\
-           {{ name = 'flood', rate = 3, at = '60s', keys = 500, {slow} }},\n\
+           {{ name = 'flood', rate = 3, at = '60s', keys = {addresses}, {slow} }},\n\
          ] }}\n\
          work = {{ distribution = 'lognormal', mean = '50ms', sigma = 0.3 }}\n\
          backends = [{{ capacity = 4, discipline = 'queue' }}]\n\
          group.requests_max = 'auto'",
     ));
-    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    run(&scenario, &weir(&scenario, "adaptive"), seed).availability()
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn slow_url_from_many_addresses_keeps_its_cap_while_the_others_are_prompt() {
+    let served = served_beside_slow_flood(20, 500, 1);
     assert!(served > 0.7, "{served}");
+}
+
+/// With few pages the limit starts late, so the backlog takes more than 45 seconds.
+#[test]
+#[ignore = "takes a while"]
+fn drain_lasts_as_long_as_the_backlog() {
+    for (pages, seed) in [(1, 4), (3, 6)] {
+        let served = served_beside_slow_flood(pages, 1, seed);
+        assert!(served > 0.7, "{pages}/s: {served}");
+    }
+}
+
+/// No response comes soon enough to show that the delay grows.
+#[test]
+#[ignore = "takes a while"]
+fn flood_is_limited_after_a_pause_of_a_minute() {
+    let flood = "{ name = 'flood', rate = 80, at = '10s', url = 0, keys = 1, measured = false }";
+    let pause = "[[failure]]\nkind = 'slow'\nfactor = 0.0001\nat = '10s'\nlasts = '60s'";
+    let served = served(100, 4, flood, pause).availability();
+    assert!(served > 0.95, "{served}");
 }
 
 /// The URL was prompt before, and its client now leaves before any request is late.
@@ -223,6 +249,24 @@ fn limit_gains_in_floods_and_does_little_harm_otherwise() {
             assert!(run.gain() > -20.0 && !run.is_stuck(), "{}", run.site);
             assert!(incident != SiteIncident::None || run.with.limited_until.is_none());
         }
+    }
+}
+
+/// A moment of congestion, a cap on long polls, and the delays of another URL have each caused one.
+#[test]
+#[ignore = "takes a while"]
+fn no_limit_is_left_a_minute_after_an_incident() {
+    for (incident, seed) in [
+        (SiteIncident::Burst, 31_022),
+        (SiteIncident::Crowd, 31_032),
+        (SiteIncident::Crowd, 31_097),
+    ] {
+        let site = GeneratedSite::new(&SiteDraws::new(seed), incident);
+        let mut scenario = site.scenario(&scoreboard());
+        scenario.duration += 40.0;
+        let end = run(&scenario, &scenario.entrants[0], seed).limited_until;
+        let latest = ONSET + LENGTH + 60.0;
+        assert!(end.is_none_or(|end| end < latest), "{site}: {end:?}");
     }
 }
 

@@ -1,7 +1,8 @@
 //! The active limit, from the evidence of a queue until it is refuted or no longer needed.
 //!
-//! Until the queue is proved, the limit has a deadline that no traffic can extend. After that, a
-//! window stays small only while responses are later than those of a backend without a queue.
+//! From the first response until the queue is proved, the limit has a deadline that no traffic can
+//! extend. After that, a window stays small only while responses are later than those of a backend
+//! without a queue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,14 +18,14 @@ use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
 
-/// The longest time until any backend has worked off its backlog.
+/// How long a response from behind a backlog is awaited.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
 
-/// The longest time from then until the proof.
-const PROOF_MAX: Duration = Duration::from_secs(10);
+/// The least time that is allowed from that response until the proof.
+const PROOF_TIME_MIN: Duration = Duration::from_secs(10);
 
 /// The limit ends when no request has waited for this long.
-const IDLE_MAX: Duration = Duration::from_secs(5);
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// A small window causes brief waits even without an overload, so they count only for this long.
 const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
@@ -313,7 +314,13 @@ impl ActiveLimit {
             met_no_queue,
         };
         if met_no_queue && let Some(time) = self.quick_time(class) {
-            self.checks.push((request, now + time));
+            // Other nodes may have begun to drain later, so their backlog needs more time.
+            let grace = if is_proved {
+                Duration::ZERO
+            } else {
+                self.evidence.delay / 2
+            };
+            self.checks.push((request, now + time + grace));
         }
         Some(request)
     }
@@ -323,8 +330,7 @@ impl ActiveLimit {
         if let Some(window) = self.windows.get_mut(&request.backend) {
             window.withdraw(request.number);
         }
-        self.checks
-            .retain(|(check, end)| check.number != request.number || *end <= now);
+        self.end_check(request, now);
     }
 
     pub(super) fn record_response(&mut self, request: SentRequest, took: Duration, now: Duration) {
@@ -338,9 +344,9 @@ impl ActiveLimit {
             return self.withdraw(request, now);
         }
         if !self.is_proved() {
-            // The checks follow one another, so slow ones need longer.
-            let time = PROOF_MAX.max(2 * VERDICT_LENGTH as u32 * self.evidence.usual);
-            self.deadline = self.deadline.min(now + time);
+            if !self.has_response() {
+                self.deadline = now + (3 * took).clamp(PROOF_TIME_MIN, DRAIN_MAX);
+            }
             if self.is_draining(request.backend)
                 && self.quick_time(request.class).is_some()
                 && let Some(usual) = self.times[request.class.index()].usual
@@ -355,6 +361,7 @@ impl ActiveLimit {
         {
             self.count_quick(now.saturating_sub(took), now);
         }
+        self.end_check(request, now);
         let times = &mut self.times[request.class.index()];
         if times.usual.is_some_and(|usual| took <= late_after(usual)) {
             times.has_recovered = true;
@@ -389,6 +396,14 @@ impl ActiveLimit {
         }
     }
 
+    /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
+    /// would serve nobody, and add to the backlog.
+    pub(super) fn note_lost_client(&mut self, now: Duration) {
+        if self.phase == LimitPhase::Draining && !self.has_response() {
+            self.deadline = now + DRAIN_MAX;
+        }
+    }
+
     pub(super) fn cancel(&mut self) {
         self.deadline = Duration::ZERO;
     }
@@ -405,6 +420,10 @@ impl ActiveLimit {
 
     fn is_proved(&self) -> bool {
         self.phase == LimitPhase::Limiting
+    }
+
+    fn has_response(&self) -> bool {
+        self.windows.values().any(Window::is_drained)
     }
 
     /// Reports whether a response may have come from a cache.
@@ -425,6 +444,12 @@ impl ActiveLimit {
 
     fn covers(&self, backend: BackendSlot) -> bool {
         self.others.is_some() || self.windows.contains_key(&backend)
+    }
+
+    /// Forgets a check, unless it is already slow.
+    fn end_check(&mut self, request: SentRequest, now: Duration) {
+        self.checks
+            .retain(|(check, end)| check.number != request.number || *end <= now);
     }
 
     /// Returns the class of each check that has been slow.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::ResponseWait;
 use crate::backends::availability::ClientMark;
-use crate::backends::judgement::{ClassSet, UrlClass, late_after};
+use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
 
 /// Late responses are compared in blocks of at least this many, and of at least this duration.
 const BLOCK_LENGTH: usize = 8;
@@ -31,6 +31,10 @@ const LOST_SHARE_MIN: f32 = 0.3;
 
 /// Late requests and lost clients count for this long.
 const MEMORY: Duration = Duration::from_secs(5);
+
+/// If no client has had a response for this long, draining costs nothing. It is also the only way
+/// out of a backlog that is too long to measure.
+const SILENCE_MIN: Duration = Duration::from_secs(10);
 
 /// The late requests of a group, or of one backend.
 #[derive(Default)]
@@ -162,6 +166,15 @@ impl Detector {
         streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
     }
 
+    /// Reports whether clients have long been giving up on a class, while nobody was served. Long
+    /// polls can do that by chance.
+    pub(super) fn is_silent(&self, class: UrlClass, sample: &ResponseWait) -> bool {
+        self.streaks.get(&class).is_some_and(|streak| {
+            sample.silence.min(streak.updated - streak.began) >= SILENCE_MIN
+                && streak.usual.as_millis() < POLL_MILLIS_MIN.into()
+        })
+    }
+
     /// Reports whether the delay has just risen, and loses more than a few impatient clients.
     pub(super) fn is_collapsing(&self, now: Duration) -> bool {
         now < self.risen + LEVEL_TIME && self.lost_share > LOST_SHARE_MIN
@@ -264,15 +277,19 @@ impl Detector {
         self.block.sort_unstable();
         let (least, _) = self.block[0];
         let (median, _) = self.block[self.block.len() / 2];
-        let (greatest, _) = self.block[self.block.len() - 1];
+        let (upper_quartile, _) = self.block[self.block.len() * 3 / 4];
         // A queue delays all requests alike. Polls that have just begun grow too, but unevenly.
         // The first block spans the start of the delay, so it is never even.
-        let is_even = greatest < least * 2 || self.level.is_zero();
-        let may_be_queue = is_even || self.has_reliable_class();
-        let has_risen = least > self.level * 5 / 4 && may_be_queue;
-        for streak in self.streaks.values_mut() {
+        let is_even = upper_quartile < least * 2 || self.level.is_zero();
+        let is_higher = least > self.level * 5 / 4;
+        let mut has_risen = false;
+        for (class, streak) in &mut self.streaks {
             streak.delay = least;
-            streak.rises = streak.rises.saturating_add(has_risen.into());
+            let has_responded = self.block.iter().any(|(_, other)| other == class);
+            if is_higher && (streak.was_reliable || has_responded && is_even) {
+                streak.rises = streak.rises.saturating_add(1);
+                has_risen = true;
+            }
         }
         if has_risen {
             self.risen = now;

@@ -26,7 +26,7 @@ use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::RequestsMax;
 use weir_state::LimitPhase;
 
-use self::active::{ActiveLimit, DRAIN_MAX, SentRequest};
+use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
 use self::state::LimitState;
 use super::availability::ClientMark;
@@ -91,6 +91,8 @@ struct ResponseWait {
     took: Duration,
     /// False if the client or a timeout has ended it.
     has_response: bool,
+    /// For how long no client has had a response, from its backend if it `has_affinity`.
+    silence: Duration,
     usual: Option<Duration>,
     /// True if working backends respond promptly to nearly all requests of its class.
     is_reliable: bool,
@@ -186,7 +188,8 @@ impl AutoLimit {
         let is_awaited = self
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
-        let is_congested = self.queue.congestion(now_micros).is_some();
+        let congestion = self.queue.congestion(now_micros);
+        let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
@@ -302,13 +305,18 @@ impl AutoLimit {
         micros: u64,
         now_micros: u64,
     ) {
+        let sample = ResponseWait::new(group, backend, profile, micros);
+        if !sample.is_late() {
+            return;
+        }
+        let reputation = group.backends()[backend.index()].load.reputation();
+        let scope = sample.has_affinity.then_some(reputation);
         let sample = ResponseWait {
             has_response: false,
-            ..ResponseWait::new(group, backend, profile, micros)
+            silence: group.history().silence(scope, now_micros),
+            ..sample
         };
-        if sample.is_late() {
-            self.record(&sample, group, now_micros);
-        }
+        self.record(&sample, group, now_micros);
     }
 
     fn record(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
@@ -401,6 +409,7 @@ impl ResponseWait {
             client: profile.client,
             took: Duration::from_micros(micros),
             has_response: true,
+            silence: Duration::ZERO,
             is_reliable: group.history().is_prompt(profile.class),
             usual: group.history().usual_time(profile.class),
         }

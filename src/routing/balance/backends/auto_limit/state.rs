@@ -121,6 +121,10 @@ impl LimitState {
         let detector = entry.get_mut();
         detector.record(sample, self.now);
         if let Some(active) = &mut self.active {
+            // Long polls are given up even while the backends are idle.
+            if !sample.has_response && sample.is_reliable {
+                active.note_lost_client(self.now);
+            }
             // One late request may be chance, unless it is very late.
             active.add_late_classes(detector.late_classes(2));
             if sample.is_late() && sample.took > active.evidence().patience / 2 {
@@ -147,16 +151,16 @@ impl LimitState {
         let Some(evidence) = detector.evidence() else {
             return;
         };
-        let has_grown = evidence.has_grown;
+        let must_drain = evidence.has_grown || detector.is_silent(evidence.class, sample);
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {
-                if has_grown {
+                if must_drain {
                     active.cover(scope);
                 }
                 return self.log_start(group);
             }
-            Some(_) | None if has_grown => (LimitPhase::Draining, scope),
+            Some(_) | None if must_drain => (LimitPhase::Draining, scope),
             None if may_test => match spare_backend(group) {
                 Some(spare) => (LimitPhase::Testing, Some(spare)),
                 None => return,

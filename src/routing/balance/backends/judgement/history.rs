@@ -18,6 +18,7 @@ use super::backlog::{BackendPace, OverloadHistory};
 use super::classifier::ClassTable;
 use super::ejection::{Ejection, Measure};
 use super::flood::FloodDetector;
+use super::trust::Reputation;
 use super::url_class::{
     CLASSES, ClassHistory, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
 };
@@ -191,6 +192,16 @@ impl GroupHistory {
     /// Returns the milliseconds since any backend has responded.
     pub(super) fn silence_millis(&self, now: MilliStamp) -> u32 {
         self.0.responded.age(now)
+    }
+
+    /// Returns for how long a backend, or else the whole group, has responded to no client.
+    pub(crate) fn silence(&self, backend: Option<&Reputation>, now_micros: u64) -> Duration {
+        let now = MilliStamp::from_micros(now_micros);
+        let millis = match backend.and_then(Reputation::history) {
+            Some(history) => history.age(Milestone::Head, None, now),
+            None => self.silence_millis(now),
+        };
+        Duration::from_millis(millis.into())
     }
 
     pub(super) fn note_unanswered(&self, now: MilliStamp) {

@@ -24,6 +24,10 @@ const REVIEW_MICROS: u64 = 500_000;
 const REST_FACTOR: u64 = 8;
 const REST_MICROS_MAX: u64 = 60_000_000;
 
+/// Without a fixed limit, caps relax this many times as fast. The requests that wait for a cap keep
+/// the adaptive limit in force, which must end soon after its cause.
+const ADAPTIVE_SPEEDUP: u64 = 4;
+
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
@@ -134,7 +138,7 @@ impl Caps {
         }
         self.reviewed_micros = now_micros;
         let stranded = scarcity.stranded;
-        self.relax(loads, stranded);
+        self.relax(loads, scarcity);
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
@@ -170,12 +174,12 @@ impl Caps {
         }
     }
 
-    fn relax(&mut self, loads: &KeyLoads, stranded: u32) {
+    fn relax(&mut self, loads: &KeyLoads, scarcity: Scarcity) {
         let now_micros = self.reviewed_micros;
         self.client
-            .take_if(|(key, cap)| !cap.relax(loads.usage(*key), stranded, now_micros));
+            .take_if(|(key, cap)| !cap.relax(loads.usage(*key), scarcity, now_micros));
         self.urls
-            .retain(|key, cap| cap.relax(loads.usage(*key), stranded, now_micros));
+            .retain(|key, cap| cap.relax(loads.usage(*key), scarcity, now_micros));
     }
 
     /// Finds how long requests have waited for the heaviest client and URL class.
@@ -257,18 +261,22 @@ impl UrlCost {
 impl Cap {
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
     /// slower it rises. Returns false if it is no longer needed.
-    fn relax(&mut self, usage: IntervalLoad, stranded: u32, now_micros: u64) -> bool {
-        let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros;
+    fn relax(&mut self, usage: IntervalLoad, scarcity: Scarcity, now_micros: u64) -> bool {
+        let speed = match scarcity.places {
+            0 => ADAPTIVE_SPEEDUP,
+            _ => 1,
+        };
+        let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros / speed;
         let is_unused = 2 * usage.in_flight < self.in_flight_max as u32;
-        let is_quick =
-            usage.begun > 2 * usage.in_flight.max(1) || (1..=stranded).contains(&usage.long());
+        let is_quick = usage.begun > 2 * usage.in_flight.max(1)
+            || (1..=scarcity.stranded).contains(&usage.long());
         if is_unused && !is_resting || is_quick {
             return false;
         }
         self.is_contested = false;
         self.in_flight_max += usage.begun as f32 / 8.0;
         if !is_resting {
-            self.in_flight_max += self.in_flight_max / 64.0;
+            self.in_flight_max += self.in_flight_max * speed as f32 / 64.0;
         } else if usage.begun <= usage.in_flight {
             self.in_flight_max = self.in_flight_max.min(self.ceiling);
         } else {
