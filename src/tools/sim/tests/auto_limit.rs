@@ -122,7 +122,7 @@ fn drain_lasts_as_long_as_the_backlog() {
 fn flood_is_limited_after_a_pause_of_a_minute() {
     let flood = "{ name = 'flood', rate = 80, at = '10s', url = 0, keys = 1, measured = false }";
     let pause = "[[failure]]\nkind = 'slow'\nfactor = 0.0001\nat = '10s'\nlasts = '60s'";
-    let served = served(100, 4, flood, pause).availability();
+    let served = served(130, 4, flood, pause).availability();
     assert!(served > 0.95, "{served}");
 }
 
@@ -143,6 +143,24 @@ fn flood_is_limited_if_a_pause_has_left_a_long_backlog() {
     let flood = "{ name = 'flood', rate = 80, at = '10s', url = 0, keys = 1, measured = false }";
     let pause = "[[failure]]\nkind = 'slow'\nfactor = 0.0001\nat = '10s'\nlasts = '14s'";
     let served = served(120, 4, flood, pause).availability();
+    assert!(served > 0.95, "{served}");
+}
+
+/// The step causes 20 seconds of silence, although the patient clients will all be served.
+#[test]
+#[ignore = "takes a while"]
+fn sudden_long_delay_does_not_drain_the_backends() {
+    let scenario = load(
+        "warmup = '20s'\nduration = '100s'\n\
+         traffic = { rate = 20, patience = '30s', kind = [\n\
+           { name = 'hasty', rate = 5, url = 0, patience = '2s', measured = false },\n\
+         ] }\n\
+         work = { distribution = 'lognormal', mean = '200ms', sigma = 0.4 }\n\
+         backends = [{ capacity = 10000, discipline = 'queue' }]\n\
+         failure = [{ kind = 'delay', by = '20s', at = '20s' }]\n\
+         group.requests_max = 'auto'",
+    );
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
     assert!(served > 0.95, "{served}");
 }
 

@@ -343,13 +343,20 @@ impl ActiveLimit {
         {
             return self.withdraw(request, now);
         }
+        let usual = self.times[request.class.index()].usual;
+        let is_prompt = usual.is_some_and(|usual| took <= late_after(usual));
         if !self.is_proved() {
             if !self.has_response() {
+                // The backends were silent because they hung, and have no backlog.
+                if is_prompt && self.phase == LimitPhase::Draining && !self.evidence.has_grown {
+                    self.phase = LimitPhase::Limiting;
+                    return self.cancel();
+                }
                 self.deadline = now + (3 * took).clamp(PROOF_TIME_MIN, DRAIN_MAX);
             }
             if self.is_draining(request.backend)
                 && self.quick_time(request.class).is_some()
-                && let Some(usual) = self.times[request.class.index()].usual
+                && let Some(usual) = usual
             {
                 // It has waited behind the whole backlog, which the evidence may have understated.
                 self.evidence.delay = self.evidence.delay.max(took.saturating_sub(usual));
@@ -362,9 +369,8 @@ impl ActiveLimit {
             self.count_quick(now.saturating_sub(took), now);
         }
         self.end_check(request, now);
-        let times = &mut self.times[request.class.index()];
-        if times.usual.is_some_and(|usual| took <= late_after(usual)) {
-            times.has_recovered = true;
+        if is_prompt {
+            self.times[request.class.index()].has_recovered = true;
             self.late = self.late.without(request.class);
         }
         self.adjust(request, took);
@@ -398,8 +404,8 @@ impl ActiveLimit {
 
     /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
     /// would serve nobody, and add to the backlog.
-    pub(super) fn note_lost_client(&mut self, now: Duration) {
-        if self.phase == LimitPhase::Draining && !self.has_response() {
+    pub(super) fn note_lost_client(&mut self, backend: BackendSlot, now: Duration) {
+        if self.phase == LimitPhase::Draining && self.covers(backend) && !self.has_response() {
             self.deadline = now + DRAIN_MAX;
         }
     }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ResponseWait;
+use super::active::DRAIN_MAX;
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
 
@@ -31,10 +32,6 @@ const LOST_SHARE_MIN: f32 = 0.3;
 
 /// Late requests and lost clients count for this long.
 const MEMORY: Duration = Duration::from_secs(5);
-
-/// If no client has had a response for this long, draining costs nothing. It is also the only way
-/// out of a backlog that is too long to measure.
-const SILENCE_MIN: Duration = Duration::from_secs(10);
 
 /// The late requests of a group, or of one backend.
 #[derive(Default)]
@@ -64,6 +61,8 @@ struct Streak {
     length: usize,
     began: Duration,
     updated: Duration,
+    /// When the first of them ended, or the latest that had a response.
+    responded: Duration,
     /// When the newest of them was sent.
     sent: Duration,
     /// The least by which they have lately exceeded the usual time.
@@ -166,11 +165,11 @@ impl Detector {
         streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
     }
 
-    /// Reports whether clients have long been giving up on a class, while nobody was served. Long
-    /// polls can do that by chance.
+    /// Reports whether clients give up on a class, and no response has come for so long that a
+    /// backlog would be too long to measure. Long polls can do that by chance.
     pub(super) fn is_silent(&self, class: UrlClass, sample: &ResponseWait) -> bool {
         self.streaks.get(&class).is_some_and(|streak| {
-            sample.silence.min(streak.updated - streak.began) >= SILENCE_MIN
+            sample.silence.min(streak.updated - streak.responded) >= DRAIN_MAX
                 && streak.usual.as_millis() < POLL_MILLIS_MIN.into()
         })
     }
@@ -225,6 +224,7 @@ impl Detector {
             length: 0,
             began: now,
             updated: now,
+            responded: now,
             sent: Duration::ZERO,
             delay,
             rises: 0,
@@ -236,7 +236,10 @@ impl Detector {
         streak.length += 1;
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
-        streak.has_responses |= sample.has_response;
+        if sample.has_response {
+            streak.has_responses = true;
+            streak.responded = now;
+        }
         if streak.rises == 0 {
             streak.delay = streak.delay.min(delay);
         }

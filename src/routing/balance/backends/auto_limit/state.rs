@@ -11,7 +11,7 @@ use weir_state::LimitPhase;
 use super::ResponseWait;
 use super::active::{ActiveLimit, Conclusion};
 use super::detector::{Detector, Evidence};
-use crate::backends::judgement::ClassSet;
+use crate::backends::judgement::{ClassSet, LATE_MIN};
 use crate::table::Group;
 
 /// The time between two tests.
@@ -25,6 +25,9 @@ pub(super) struct LimitState {
     detectors: BTreeMap<Option<BackendSlot>, Detector>,
     active: Option<Box<ActiveLimit>>,
     next_test: Duration,
+    /// By when the requests that had waited for the last limit were sent. They went out together,
+    /// so their responses come in the order of their delays, which would look like a rise.
+    released: Duration,
     /// The name of the group, once the limit has been logged.
     logged_as: Option<Arc<str>>,
 }
@@ -113,6 +116,9 @@ impl LimitState {
         {
             return true;
         }
+        if sample.has_response && self.now.saturating_sub(sample.took) < self.released {
+            return true;
+        }
         let mut entry = match self.detectors.entry(sample.scope()) {
             Entry::Occupied(entry) => entry,
             Entry::Vacant(entry) if sample.is_late() => entry.insert_entry(Detector::default()),
@@ -123,7 +129,7 @@ impl LimitState {
         if let Some(active) = &mut self.active {
             // Long polls are given up even while the backends are idle.
             if !sample.has_response && sample.is_reliable {
-                active.note_lost_client(self.now);
+                active.note_lost_client(sample.backend, self.now);
             }
             // One late request may be chance, unless it is very late.
             active.add_late_classes(detector.late_classes(2));
@@ -186,6 +192,7 @@ impl LimitState {
             return;
         }
         self.detectors.clear();
+        self.released = self.now + LATE_MIN;
         if let Some(name) = self.logged_as.take() {
             let reason = match conclusion {
                 Conclusion::Refuted => "has not become quicker with few requests",
