@@ -165,12 +165,13 @@ impl Detector {
         streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
     }
 
-    /// Reports whether clients give up on a class, and no response has come for so long that a
-    /// backlog would be too long to measure. Long polls can do that by chance.
-    pub(super) fn is_silent(&self, class: UrlClass, sample: &ResponseWait) -> bool {
+    /// Reports whether several clients give up on a class that has had no response for so long that
+    /// a backlog would be too long to measure. Long polls can do that by chance.
+    pub(super) fn is_unanswered(&self, class: UrlClass) -> bool {
         self.streaks.get(&class).is_some_and(|streak| {
-            sample.silence.min(streak.updated - streak.responded) >= DRAIN_MAX
+            streak.updated >= streak.responded + DRAIN_MAX
                 && streak.usual.as_millis() < POLL_MILLIS_MIN.into()
+                && self.lost.len() == CLIENTS_MIN
         })
     }
 

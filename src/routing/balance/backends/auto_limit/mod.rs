@@ -91,8 +91,6 @@ struct ResponseWait {
     took: Duration,
     /// False if the client or a timeout has ended it.
     has_response: bool,
-    /// For how long no client has had a response, from its backend if it `has_affinity`.
-    silence: Duration,
     usual: Option<Duration>,
     /// True if working backends respond promptly to nearly all requests of its class.
     is_reliable: bool,
@@ -305,18 +303,13 @@ impl AutoLimit {
         micros: u64,
         now_micros: u64,
     ) {
-        let sample = ResponseWait::new(group, backend, profile, micros);
-        if !sample.is_late() {
-            return;
-        }
-        let reputation = group.backends()[backend.index()].load.reputation();
-        let scope = sample.has_affinity.then_some(reputation);
         let sample = ResponseWait {
             has_response: false,
-            silence: group.history().silence(scope, now_micros),
-            ..sample
+            ..ResponseWait::new(group, backend, profile, micros)
         };
-        self.record(&sample, group, now_micros);
+        if sample.is_late() {
+            self.record(&sample, group, now_micros);
+        }
     }
 
     fn record(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
@@ -409,7 +402,6 @@ impl ResponseWait {
             client: profile.client,
             took: Duration::from_micros(micros),
             has_response: true,
-            silence: Duration::ZERO,
             is_reliable: group.history().is_prompt(profile.class),
             usual: group.history().usual_time(profile.class),
         }

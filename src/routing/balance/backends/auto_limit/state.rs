@@ -9,7 +9,7 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::ResponseWait;
-use super::active::{ActiveLimit, Conclusion};
+use super::active::{ActiveLimit, Conclusion, DRAIN_MAX};
 use super::detector::{Detector, Evidence};
 use crate::backends::judgement::{ClassSet, LATE_MIN};
 use crate::table::Group;
@@ -157,7 +157,10 @@ impl LimitState {
         let Some(evidence) = detector.evidence() else {
             return;
         };
-        let must_drain = evidence.has_grown || detector.is_silent(evidence.class, sample);
+        // A backend that is silent while others respond is ejected instead.
+        let is_silent = detector.is_unanswered(evidence.class)
+            && group.history().silence(self.now.as_micros() as u64) >= DRAIN_MAX;
+        let must_drain = evidence.has_grown || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {

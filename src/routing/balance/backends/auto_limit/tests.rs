@@ -28,7 +28,6 @@ fn response(client: u64, took: Duration) -> ResponseWait {
         client: client.into(),
         took,
         has_response: true,
-        silence: Duration::ZERO,
         usual: Some(USUAL),
         is_reliable: true,
     }

@@ -18,7 +18,6 @@ use super::backlog::{BackendPace, OverloadHistory};
 use super::classifier::ClassTable;
 use super::ejection::{Ejection, Measure};
 use super::flood::FloodDetector;
-use super::trust::Reputation;
 use super::url_class::{
     CLASSES, ClassHistory, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
 };
@@ -194,13 +193,9 @@ impl GroupHistory {
         self.0.responded.age(now)
     }
 
-    /// Returns for how long a backend, or else the whole group, has responded to no client.
-    pub(crate) fn silence(&self, backend: Option<&Reputation>, now_micros: u64) -> Duration {
-        let now = MilliStamp::from_micros(now_micros);
-        let millis = match backend.and_then(Reputation::history) {
-            Some(history) => history.age(Milestone::Head, None, now),
-            None => self.silence_millis(now),
-        };
+    /// Returns the time since any backend has responded to a client.
+    pub(crate) fn silence(&self, now_micros: u64) -> Duration {
+        let millis = self.silence_millis(MilliStamp::from_micros(now_micros));
         Duration::from_millis(millis.into())
     }
 
