@@ -126,6 +126,22 @@ fn sessions_leave_a_backend_whose_limit_is_full_of_hanging_requests_unless_all_a
     }
 }
 
+/// All backends hang until they are drained, and then all but one recover.
+#[test]
+fn adaptive_limit_does_not_keep_sessions_on_a_hung_backend() {
+    let mut node = node(&format!("{STICKY}\nrequests_max = 'auto'"));
+    node.plan(10, SECOND..77 * SECOND, page);
+    node.run_until(10 * SECOND);
+    (0..3).for_each(|backend| node.fail(backend, Failure::Hangs, ""));
+    node.run_until(62 * SECOND);
+    (1..3).for_each(|backend| node.fail(backend, Failure::None, ""));
+    node.run_until(79 * SECOND);
+    assert_eq!(
+        node.percent(72 * SECOND..77 * SECOND, Visit::is_served),
+        100.0
+    );
+}
+
 #[test]
 fn three_hostile_clients_cost_no_bystander_its_session() {
     for (shape, status, wait) in [

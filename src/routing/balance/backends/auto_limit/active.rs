@@ -347,7 +347,7 @@ impl ActiveLimit {
         let is_prompt = usual.is_some_and(|usual| took <= late_after(usual));
         if !self.is_proved() {
             if !self.has_response() {
-                // The backends were silent because they hung, and have no backlog.
+                // Silent backends that have no backlog had only hung, and have recovered.
                 if is_prompt && self.phase == LimitPhase::Draining && !self.evidence.has_grown {
                     self.phase = LimitPhase::Limiting;
                     return self.cancel();
