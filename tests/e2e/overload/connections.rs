@@ -1,5 +1,6 @@
 //! The node-wide connection limit: keep-alive ends, idle connections are closed, new ones rejected.
 
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use super::{is_served, shed, silent, wait_for_action};
@@ -76,18 +77,30 @@ fn longest_idle_connections_are_closed_first() {
 
 #[test]
 fn connection_with_a_request_in_flight_is_never_closed() {
-    let upstream = Upstream::http(|_| {
-        crate::support::ServerResponse::text("late").after(Duration::from_millis(1500))
+    let gate = Arc::new(RwLock::new(()));
+    let closed_gate = gate.write().unwrap();
+    let upstream = Upstream::http({
+        let gate = Arc::clone(&gate);
+        move |_| {
+            drop(gate.read());
+            crate::support::ServerResponse::text("late")
+        }
     });
-    let proxy = limited(&upstream, "close_idle_at = 50").start();
+    // A connection is idle until its request arrives, so the key is set only after that.
+    let proxy = limited(&upstream, "").start();
     let mut asking: Vec<Client> = (0..12).map(|_| proxy.client()).collect();
     for client in &mut asking {
         client.send("GET / HTTP/1.1\r\nHost: test\r\n\r\n");
     }
+    eventually("all requests are in flight", || upstream.accepted() == 12);
+    let text = proxy.text();
+    proxy.reload_text(&text.replace("close_idle_at = \"never\"", "close_idle_at = 50"));
+    wait_for_action(&proxy, "close_idle", 1.0);
     let _silent = silent(&proxy, 8);
     eventually("the silent connections are closed", || {
         shed(&proxy, "closed_client") == 8.0
     });
+    drop(closed_gate);
     for client in &mut asking {
         assert_eq!(client.response().status(), 200);
     }
