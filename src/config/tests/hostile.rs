@@ -63,7 +63,8 @@ fn configuration_with_thousands_of_errors_is_rejected_in_time() {
         listener.replace("app", &format!("{number:029}x"))
     });
     let groups = each(1000, |number| GROUP.replace("app", &name(number)));
-    let expressions = each(4000, |number| format!("'\\w{{9}}{number}',"));
+    // Each counts with 16 KiB. Without optimisation, the library needs milliseconds for any one.
+    let expressions = each(4000, |number| format!("'\\w{{50}}{number}',"));
     let expressions = format!("[[site.route]]\npath_regex = [{expressions}]\ngroup = \"app\"\n");
     let inner = each(10_000, |number| {
         format!("{{ from = \"a{number}\", to = \"a{number}a\", group = \"app\" }},")
