@@ -81,8 +81,8 @@ fn cache_hits_do_not_make_room_for_costly_requests() {
     }
 }
 
-/// The URL has always been slow, so only the delay of the pages shows that it fills the backend.
-/// Returns the share of the pages that are served 90 s into a flood of requests that take 3 s.
+/// Returns the share of the pages that are served 90 s into a flood of requests that take 3 s. The
+/// URL has always been slow, so only the delay of the pages shows that it fills the backend.
 fn served_beside_slow_flood(pages: u32, addresses: u32, seed: u64) -> f64 {
     let slow = "url = 5, patience = '30s', measured = false, \
                 work = { distribution = 'lognormal', mean = '3s', sigma = 0.3 }";
