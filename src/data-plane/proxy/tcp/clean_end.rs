@@ -6,7 +6,8 @@
 //! they have closed: a socket with unread bytes would be reset, and lose what it has not delivered.
 //!
 //! An end of file would make an unfinished transfer look complete. So a relay without frames that
-//! has carried bulk is watched first, and reset if the bulk goes on.
+//! has carried bulk is watched first, and reset if the bulk goes on. So is one of which a peer has
+//! ended, because the other is usually about to.
 //!
 //! Each stage lasts [`END_WAIT`] at most, by the deadline of the connection to the backend.
 
@@ -65,7 +66,7 @@ pub(crate) struct CleanEnd {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EndStage {
-    /// The backend is in the middle of a message, or a bulk transfer may be in progress.
+    /// The backend is in the middle of a message, or a transfer may be in progress.
     Message,
     /// The client has been sent a close frame. Further bytes of the backend are dropped.
     Reply,
@@ -114,11 +115,11 @@ impl<D: Driver> Closer<'_, D> {
             self.bytes_passed();
             return CloserStep::Continue;
         }
-        if self.is_busy() {
+        if self.has_slow_peer() {
             return CloserStep::Abort;
         }
         let sides = [self.client, self.upstream];
-        if !sides.into_iter().any(|key| self.was_bulk(key)) {
+        if !self.is_half_closed() && !sides.into_iter().any(|key| self.was_bulk(key)) {
             return self.linger();
         }
         for key in sides {
@@ -189,7 +190,8 @@ impl<D: Driver> Closer<'_, D> {
             self.close_client();
             return CloserStep::Continue;
         }
-        if self.end.stage == EndStage::Message && self.websocket.is_none() && self.is_busy() {
+        let is_busy = self.has_slow_peer() || self.is_half_closed();
+        if self.end.stage == EndStage::Message && self.websocket.is_none() && is_busy {
             return CloserStep::Abort;
         }
         if self.end.stage != EndStage::Linger {
@@ -246,13 +248,16 @@ impl<D: Driver> Closer<'_, D> {
         self.conns.set_deadline(self.upstream, ticks(END_WAIT));
     }
 
-    /// Whether bytes wait for a slow peer, or one peer has ended and waits for the other.
-    fn is_busy(&self) -> bool {
+    /// Whether bytes wait for a peer to take them.
+    fn has_slow_peer(&self) -> bool {
         [self.client, self.upstream].into_iter().any(|key| {
             let link = LinkState::look_up(self.conns, key);
-            self.conns.has_ended(key)
-                || link.is_some_and(|link| link.is_in_pipe || link.reading == ReadMode::Pause)
+            link.is_some_and(|link| link.is_in_pipe || link.reading == ReadMode::Pause)
         })
+    }
+
+    fn is_half_closed(&self) -> bool {
+        self.conns.has_ended(self.client) || self.conns.has_ended(self.upstream)
     }
 
     /// Whether `source` has sent bulk. A splice outlasts that, so it may have been long ago.

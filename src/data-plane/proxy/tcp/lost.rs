@@ -4,6 +4,7 @@
 //! backend has finished its work, so a stateful key could not be moved for `timeouts.response`. The
 //! backend of a WebSocket with such a key gets an end of file instead, and [`END_WAIT`] to close
 //! its side. Only frames make that safe: without them, a truncated upload would look complete.
+//! A backend that already has its end of file gets the same time.
 
 use std::time::Duration;
 
@@ -44,7 +45,11 @@ pub(super) fn is_over<D: Driver>(relay: &mut Relay, cx: &mut WorkerContext<D>) -
     if !lost.has_delivered(relay, cx) {
         return false;
     }
-    if !lost.is_client() || cx.conns.has_ended(upstream) || !needs_close(relay) {
+    if !lost.is_client() || cx.conns.has_ended(upstream) || !relay.may_be_working() {
+        return true;
+    }
+    let has_frames = relay.frames(true).is_some_and(|frames| frames.are_valid());
+    if !has_frames && !cx.conns.is_finished(upstream) {
         return true;
     }
     relay.lost = Some(LostSide::ClientAwaitingClose(lost.fault()));
@@ -52,11 +57,6 @@ pub(super) fn is_over<D: Driver>(relay: &mut Relay, cx: &mut WorkerContext<D>) -
     cx.conns.finish(upstream);
     cx.conns.set_deadline(upstream, ticks(END_WAIT));
     false
-}
-
-/// Reports whether the backend may be working for a stateful key, and can be sent an end of file.
-fn needs_close(relay: &mut Relay) -> bool {
-    relay.may_be_working() && relay.frames(true).is_some_and(|frames| frames.are_valid())
 }
 
 impl LostSide {

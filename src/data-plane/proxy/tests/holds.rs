@@ -320,6 +320,32 @@ fn reset_of_a_tcp_client_is_passed_on_but_an_idle_one_blocks_no_hold() {
 }
 
 #[test]
+fn tcp_client_that_leaves_as_a_hold_begins_does_not_block_it() {
+    // It has closed its side just before, or it resets the connection after weir's end of file.
+    for (before, after) in [(Act::Finish, Act::Wait(0)), (Act::Wait(0), Act::Reset)] {
+        for (closing_millis, is_drained) in [(300, true), (2500, false)] {
+            let config = |keys: &str| {
+                config(1, keys)
+                    .replace("acme", "198.51.100.7")
+                    .replace("[[site]]", "protocol = 'tcp'")
+                    .replace(BY_HEADER, "client_address = true")
+            };
+            let mut world = start(&config(""));
+            let acts = vec![Act::Await(9), Act::Wait(1000 * closing_millis), Act::Close];
+            let respond = Box::new(move |_: &mut _, _: &_, _| acts.clone());
+            world.serve("10.0.0.1:80", Service::Plain, respond);
+            let client = world.client(WEB, vec![Act::Tunnel, send("quit"), before.clone()]);
+            world.run_for(millis(20));
+            change(&mut world, &config(HELD));
+            assert!(busy(&mut world).is_some());
+            world.go_on(&client, vec![after.clone()]);
+            world.run_for(millis(1500));
+            assert_eq!(busy(&mut world).is_none(), is_drained, "{before:?}");
+        }
+    }
+}
+
+#[test]
 fn requests_and_connections_wait_while_the_process_is_fenced() {
     let tcp = config(1, "")
         .replace("[[site]]", "protocol = 'tcp'")
