@@ -273,7 +273,8 @@ fn limit_gains_in_floods_and_does_little_harm_otherwise() {
     }
 }
 
-/// A moment of congestion, a cap on long polls, and the delays of another URL have each caused one.
+/// A moment of congestion, a cap on long polls, the delays of another URL, and windows full of slow
+/// requests have each caused one.
 #[test]
 #[ignore = "takes a while"]
 fn no_limit_is_left_a_minute_after_an_incident() {
@@ -281,6 +282,9 @@ fn no_limit_is_left_a_minute_after_an_incident() {
         (SiteIncident::Burst, 31_022),
         (SiteIncident::Crowd, 31_032),
         (SiteIncident::Crowd, 31_097),
+        (SiteIncident::Crowd, 52_032),
+        (SiteIncident::Burst, 52_148),
+        (SiteIncident::Batch, 52_136),
     ] {
         let site = GeneratedSite::new(&SiteDraws::new(seed), incident);
         let mut scenario = site.scenario(&scoreboard());

@@ -45,6 +45,9 @@ const BYPASS_MEMORY: Duration = Duration::from_secs(30);
 /// and must not end at once for that reason.
 const COSTLY_MEMORY: Duration = Duration::from_secs(15);
 
+/// A class is far slower than another if its requests take this many times as long.
+const FAR_SLOWER: u32 = 3;
+
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
 
@@ -88,6 +91,12 @@ struct ClassTimes {
     has_recovered: bool,
     /// Until when it may have a cap for the sake of a quicker class.
     costly_end: Duration,
+}
+
+impl ClassTimes {
+    fn expected(self) -> Option<Duration> {
+        self.usual.max(self.base)
+    }
 }
 
 /// A request that was sent under the limit.
@@ -197,7 +206,7 @@ impl ActiveLimit {
             if times
                 .base
                 .zip(quickest)
-                .is_some_and(|(own, quickest)| own > 3 * quickest)
+                .is_some_and(|(own, quickest)| own > FAR_SLOWER * quickest)
             {
                 times.costly_end = now + COSTLY_MEMORY;
             }
@@ -262,7 +271,14 @@ impl ActiveLimit {
 
     pub(super) fn has_room(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
         let can_show_queue = || self.classes.contains(class) && self.quick_time(class).is_some();
-        (!self.tests(backend) || can_show_queue()) && self.room(backend, now) > 0
+        // Its response would acknowledge the slower requests long before they end.
+        let overtakes = || {
+            let expected = self.times[class.index()].expected();
+            let both = self.windows.get(&backend).zip(expected);
+            both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
+        };
+        (!self.tests(backend) || can_show_queue())
+            && (self.room(backend, now) > 0 || self.is_proved() && overtakes())
     }
 
     /// Returns how many more requests a backend may get, or 1 if it has no window.
@@ -289,11 +305,14 @@ impl ActiveLimit {
             return None;
         }
         let is_proved = self.is_proved();
-        let ClassTimes { usual, base, .. } = self.times[class.index()];
+        let times = self.times[class.index()];
         let is_slow = |time: Duration| time.as_millis() >= POLL_MILLIS_MIN.into();
         // If the queue has shown in a slow class, such requests are the work itself.
-        let may_be_poll = usual.max(base).is_some_and(is_slow) && !is_slow(self.evidence.usual);
-        let time = base.filter(|_| !may_be_poll).unwrap_or(self.evidence.usual);
+        let may_be_poll = times.expected().is_some_and(is_slow) && !is_slow(self.evidence.usual);
+        let time = match times.base {
+            Some(base) if !may_be_poll => base,
+            _ => self.evidence.usual,
+        };
         let window = match self.windows.entry(backend) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.others.clone()?),
@@ -303,7 +322,7 @@ impl ActiveLimit {
         self.newest += 1;
         let pending = PendingRequest {
             number: self.newest,
-            may_be_poll,
+            expected: times.expected().unwrap_or_default(),
             probe_interval: PROBE_INTERVAL_MIN.max(2 * time),
         };
         window.push(pending, is_proved, now);

@@ -193,9 +193,9 @@ impl AutoLimit {
             let active = state.active_mut()?;
             if is_awaited {
                 active.note_waiting(is_congested, now);
-                if let room @ 1.. = active.total_room(now) {
-                    self.queue.release_many(FreedCapacity::Request, room as u32);
-                }
+                // A quick request may be admitted to a window that has no room for others.
+                let room = active.total_room(now).max(1);
+                self.queue.release_many(FreedCapacity::Request, room as u32);
             }
             active.cappable(now)
         })

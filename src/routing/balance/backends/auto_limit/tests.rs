@@ -16,6 +16,10 @@ fn files() -> UrlClass {
     UrlClass::from(1)
 }
 
+fn reports() -> UrlClass {
+    UrlClass::from(3)
+}
+
 fn millis(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
@@ -59,7 +63,11 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         bypassing: ClassSet::default(),
         has_grown: true,
     };
-    let usual = |class| Some(if class == files() { millis(2) } else { USUAL });
+    let usual = |class| match class {
+        _ if class == files() => Some(millis(2)),
+        _ if class == reports() => Some(millis(1500)),
+        _ => Some(USUAL),
+    };
     let mut active = ActiveLimit::new(evidence, phase, backend, usual, Duration::ZERO);
     active.add_late_classes(ClassSet::default().with(page()));
     active
@@ -146,6 +154,18 @@ fn response_acknowledges_earlier_polls_and_resizes_the_window() {
         active.conclusion(now + millis(5000)),
         Some(Conclusion::Recovered)
     );
+}
+
+#[test]
+fn one_quick_request_passes_a_window_full_of_slow_ones() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let now = drain(&mut active, USUAL);
+    for class in [reports(), reports(), page()] {
+        assert!(active.has_room(FIRST, page(), now));
+        active.send(FIRST, class, now).unwrap();
+    }
+    assert!(!active.has_room(FIRST, page(), now));
+    assert!(!active.has_room(FIRST, reports(), now));
 }
 
 #[test]

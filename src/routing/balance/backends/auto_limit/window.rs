@@ -7,8 +7,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::backends::judgement::LATE_MIN;
-
 /// A late response leaves at most this share of the window.
 const DECREASE: f32 = 0.7;
 
@@ -23,14 +21,13 @@ pub(super) struct Window {
     is_drained: bool,
     /// When it gets a request even if it has no room.
     probe_due: Duration,
-    /// The same while it has only long polls, which nothing but a probe would acknowledge soon.
-    early_probe_due: Duration,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct PendingRequest {
     pub(super) number: u64,
-    pub(super) may_be_poll: bool,
+    /// The time that its class takes without a queue; zero if that is unknown.
+    pub(super) expected: Duration,
     pub(super) probe_interval: Duration,
 }
 
@@ -49,7 +46,6 @@ impl Window {
             decreased_at: None,
             is_drained: false,
             probe_due: Duration::ZERO,
-            early_probe_due: Duration::ZERO,
         }
     }
 
@@ -75,10 +71,11 @@ impl Window {
         let free = self
             .size(is_proved)
             .saturating_sub(self.unacknowledged.len());
-        let mut pending = self.unacknowledged.iter();
-        let is_probe_due = now >= self.probe_due
-            || is_proved && now >= self.early_probe_due && pending.all(|one| one.may_be_poll);
-        free.max(is_probe_due.into())
+        free.max((now >= self.probe_due).into())
+    }
+
+    pub(super) fn has_only_slower_than(&self, time: Duration) -> bool {
+        self.is_drained && self.unacknowledged.iter().all(|one| one.expected > time)
     }
 
     pub(super) fn is_drained(&self) -> bool {
@@ -106,9 +103,7 @@ impl Window {
             .unacknowledged
             .len()
             .saturating_sub(self.size(is_proved));
-        let intervals = 1 << probes.min(2);
-        self.probe_due = now + request.probe_interval * intervals;
-        self.early_probe_due = now + LATE_MIN * intervals;
+        self.probe_due = now + request.probe_interval * (1 << probes.min(2));
     }
 
     /// Removes a request that has ended without showing anything about the queue.
