@@ -45,7 +45,7 @@ pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};
 pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
 pub use messages::measurement::{
-    Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,
+    LimitMessage, Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,
 };
 pub use messages::rate_message::{COUNTED_REQUESTS_MAX, RateMessageBacklog, RateMessagePacer};
 pub use messages::traffic_message::{Durations, TrafficMessage};

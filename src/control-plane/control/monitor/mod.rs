@@ -14,6 +14,7 @@ mod collect;
 mod exchange;
 mod history;
 mod in_flight;
+mod limits;
 mod page;
 mod readings;
 mod scraping;
@@ -43,12 +44,13 @@ use weir_telemetry::traffic::{Incident, Rates};
 use self::collect::Sampler;
 use self::exchange::StatsExchange;
 use self::history::MonitorHistory;
+use self::limits::LimitExchange;
 use self::readings::NodeReadings;
 use self::traffic::ClusterTraffic;
 use self::zones::ZoneTraffic;
 use crate::health::HealthHandle;
 use crate::shard_keys::ShardKeys;
-use weir_runtime::clock::{ticks, unix_time};
+use weir_runtime::clock::{ticks, unix_micros, unix_time};
 use weir_runtime::cpu::yield_cpu::{yield_to_workers, yielding};
 use weir_runtime::task::spawn;
 
@@ -83,6 +85,7 @@ struct State {
     traffic: ClusterTraffic,
     scraped: scraping::ScrapePlan,
     zones: ZoneTraffic,
+    limits: LimitExchange,
     measured: u64,
     /// If the tracker has no statistics of other nodes: whether that is because there are none.
     without_remote: Option<bool>,
@@ -103,6 +106,7 @@ impl Monitor {
                 scraped: scraping::ScrapePlan::default(),
                 measured: 0,
                 zones: ZoneTraffic::default(),
+                limits: LimitExchange::default(),
                 without_remote: None,
             }),
             health: health.clone(),
@@ -148,6 +152,7 @@ impl Monitor {
         yield_to_workers();
         scraped.adopt(table.changed_groups(before.as_deref()), now);
         state.zones.adopt(before.as_deref(), table, self.zone());
+        state.limits.adopt(before.as_deref(), table);
         state.without_remote = None;
         drop(state);
         self.0.changed.notify_one();
@@ -181,6 +186,7 @@ impl Monitor {
             traffic,
             measured,
             zones,
+            limits,
             without_remote,
             ..
         } = &mut *state;
@@ -195,6 +201,11 @@ impl Monitor {
         exchange.unsent = of_zones
             .map(|zone| Measurement::Backend(zone.into()))
             .collect();
+        if !is_alone {
+            let of_limits = limits.messages(unix_micros()).into_iter();
+            let records = of_limits.map(|limit| Measurement::Backend(limit.into()));
+            exchange.unsent.extend(records);
+        }
         exchange.plan(book, measuring, now);
         if nodes <= SMALL_CLUSTER || report.requests > 0 || measured.is_multiple_of(2) {
             exchange.unsent.extend([
@@ -267,6 +278,7 @@ impl Monitor {
                         state.exchange.heard.insert(figures.key);
                     } else {
                         state.zones.record(node, figures.into(), now);
+                        state.limits.receive(figures.into(), unix_micros());
                     }
                 }
                 Measurement::Heartbeat { json, .. } => heartbeats.push(json),

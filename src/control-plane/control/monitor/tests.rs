@@ -192,6 +192,31 @@ async fn measurements_of_a_thousand_backends_stay_within_one_budget_in_any_clust
     }
 }
 
+#[tokio::test]
+async fn adaptive_limit_stays_while_another_node_needs_it_for_the_same_group() {
+    let now = unix_micros();
+    let [(sender, _), (receiver, table), (_, unheard)] = [0, 4, 4].map(|age| {
+        let monitor = new_monitor();
+        let table = table_with("requests_max = 'auto'\nbackends = ['10.0.0.1:80']");
+        monitor.adopt(&table);
+        let group = &table.groups[0];
+        let (usual, began) = (Duration::from_millis(50), now - age * 1_000_000);
+        group.auto_limit().resume(group, 4, usual, 1, began);
+        (monitor, table)
+    });
+    let other = Measurement::Node(NodeStats::default());
+    sender.record(&peer(0), [other].into_iter());
+    sender.measure();
+    receiver.record(&peer(1), sender.measurements(1).into_iter());
+    let is_limited = |table: &Table, seconds: u64| {
+        let group = &table.groups[0];
+        let status = group.auto_limit().status(group, now + seconds * 1_000_000);
+        status.is_some()
+    };
+    assert!(is_limited(&table, 2) && !is_limited(&unheard, 2));
+    assert!(!is_limited(&table, 600));
+}
+
 /// Returns the monitor and the table of a node in one of two zones, which has had these requests.
 fn node_in_zone(zone: &str, requests: u32) -> (Monitor, Arc<Table>) {
     let monitor = new_monitor();

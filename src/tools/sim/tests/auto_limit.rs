@@ -45,6 +45,41 @@ fn nodes_find_their_limits_alone_and_adapt_to_the_loss_of_one() {
     assert!(latency < 0.4, "{latency}");
 }
 
+/// Each node gets only two pages a second, and one slow request from each nearly fills the backend.
+#[test]
+#[ignore = "takes a while"]
+fn ten_nodes_hold_back_slow_requests_together() {
+    for (workers, flood) in [
+        (16, "url = 5, rate = 4, keys = 1"),
+        (16, "url = 5, rate = 4, keys = 500, patience = '30s'"),
+        (16, "url = 0, rate = 6, keys = 1, patience = '300ms'"),
+        (8, "url = 5, rate = 2, keys = 1, patience = '30s'"),
+    ] {
+        let scenario = load(&format!(
+            "warmup = '150s'\nduration = '150s'\nnodes.count = 10\n\
+             traffic = {{ rate = 20, patience = '2s', kind = [\n\
+               {{ name = 'flood', at = '60s', measured = false, {flood}, \
+                  work = {{ distribution = 'lognormal', mean = '4s', sigma = 0.3 }} }},\n\
+             ] }}\n\
+             work = {{ distribution = 'lognormal', mean = '200ms', sigma = 0.5 }}\n\
+             backends = [{{ capacity = {workers}, discipline = 'queue' }}]\n\
+             group.requests_max = 'auto'",
+        ));
+        let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+        assert!(served > 0.8, "{workers} workers, {flood}: {served}");
+    }
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn nodes_do_not_keep_each_other_limited_while_a_database_is_slow() {
+    let more = "[nodes]\ncount = 5\n\
+                [[failure]]\nkind = 'delay'\nby = '3s'\nramp = '10s'\nat = '30s'";
+    let patient = "{ name = 'patient', rate = 40, url = 0, patience = '10s', measured = false }";
+    let end = served(120, 1000, patient, more).limited_until;
+    assert!(end.is_some_and(|end| end < 70.0), "{end:?}");
+}
+
 #[test]
 fn backends_that_are_slower_but_not_full_keep_their_traffic() {
     let slow = "[[failure]]\nkind = \"slow\"\nfactor = 0.25\nat = \"5s\"";
@@ -273,8 +308,8 @@ fn limit_gains_in_floods_and_does_little_harm_otherwise() {
     }
 }
 
-/// A moment of congestion, a cap on long polls, the delays of another URL, and windows full of slow
-/// requests have each caused one.
+/// A moment of congestion, a cap on long polls, the delays of another URL, windows full of slow
+/// requests, and a base that only fell have each caused one.
 #[test]
 #[ignore = "takes a while"]
 fn no_limit_is_left_a_minute_after_an_incident() {
@@ -285,6 +320,7 @@ fn no_limit_is_left_a_minute_after_an_incident() {
         (SiteIncident::Crowd, 52_032),
         (SiteIncident::Burst, 52_148),
         (SiteIncident::Batch, 52_136),
+        (SiteIncident::FloodMany, 81_051),
     ] {
         let site = GeneratedSite::new(&SiteDraws::new(seed), incident);
         let mut scenario = site.scenario(&scoreboard());

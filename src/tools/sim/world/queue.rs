@@ -126,6 +126,20 @@ impl World<'_> {
         }
     }
 
+    /// Lets each node tell the others whether it needs the adaptive limit, as those of a cluster do.
+    pub(super) fn report_limits(&self) {
+        let now_micros = self.micros();
+        let limits = self.balancers.iter().map(|one| one.group().auto_limit());
+        for (sender, limit) in limits.clone().enumerate() {
+            let Some(report) = limit.report(now_micros) else {
+                continue;
+            };
+            for (_, other) in limits.clone().enumerate().filter(|(at, _)| *at != sender) {
+                other.receive(report, now_micros);
+            }
+        }
+    }
+
     pub(super) fn run_upkeep(&mut self) {
         let now_micros = self.micros();
         for balancer in &mut self.balancers {

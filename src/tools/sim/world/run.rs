@@ -265,6 +265,9 @@ impl World<'_> {
                 balancer.tracker.checked(slot, address, &result, now);
             }
         }
+        if (self.now - TICK.as_secs_f64()).floor() < self.now.floor() {
+            self.report_limits();
+        }
         self.divide_among_zones();
         self.events.add(self.now + TICK.as_secs_f64(), Event::Tick);
     }

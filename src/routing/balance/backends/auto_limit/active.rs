@@ -2,7 +2,7 @@
 //!
 //! From the first response until the queue is proved, the limit has a deadline that no traffic can
 //! extend. After that, a window stays small only while responses are later than those of a backend
-//! without a queue.
+//! without a queue, and the limit is refuted if the smallest windows do not help.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,9 +11,10 @@ use std::time::Duration;
 use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
-use super::CappableClasses;
 use super::detector::Evidence;
 use super::window::{PendingRequest, Window};
+use super::{CappableClasses, LimitReport};
+use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
@@ -33,6 +34,10 @@ const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
 /// This many quick responses in a row prove the queue. As many slow ones that have met no queue
 /// refute it.
 const VERDICT_LENGTH: usize = 3;
+
+/// After the proof, they must also stay slow for this long, because the requests of other nodes or
+/// of a costly URL can fill the workers for a while.
+const SLOW_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -181,6 +186,20 @@ impl ActiveLimit {
         self.evidence
     }
 
+    /// Returns what the other nodes must know. It never repeats their own reports, with which the
+    /// nodes could keep each other limited for good.
+    pub(super) fn report(&self, now: Duration) -> Option<LimitReport> {
+        let is_needed = match self.phase {
+            LimitPhase::Draining => !self.evidence.is_from_peer,
+            LimitPhase::Limiting => now < self.deadline,
+            LimitPhase::Behind | LimitPhase::Testing => false,
+        };
+        is_needed.then_some(LimitReport {
+            is_proved: self.is_proved(),
+            patience: self.evidence.patience,
+        })
+    }
+
     pub(super) fn classes(&self) -> ClassSet {
         self.classes
     }
@@ -196,7 +215,7 @@ impl ActiveLimit {
     }
 
     /// Returns the classes that may be what keeps the workers busy, once the queue is proved.
-    pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
+    pub(super) fn cappable(&mut self, is_shared: bool, now: Duration) -> Option<CappableClasses> {
         let quickest = self
             .late
             .iter()
@@ -212,10 +231,21 @@ impl ActiveLimit {
             }
         }
         let is_costly = |class: &UrlClass| now < self.times[class.index()].costly_end;
-        self.is_proved().then(|| CappableClasses {
+        let costly: ClassSet = self.classes.iter().filter(is_costly).collect();
+        let is_work = |class: &UrlClass| {
+            let base = self.times[class.index()].base;
+            base.is_some_and(|base| base < AbandonedWork::HELD_MAX)
+        };
+        let cappable = CappableClasses {
             late: self.late,
-            costly: self.classes.iter().filter(is_costly).collect(),
-        })
+            costly,
+            working: costly.iter().filter(is_work).collect(),
+            is_delayed: is_shared && self.slow_checks(now).any(|class| !costly.contains(class)),
+        };
+        if cappable.is_delayed {
+            self.note_waiting(true, now);
+        }
+        self.is_proved().then_some(cappable)
     }
 
     /// Returns the sum of the windows of these backends.
@@ -271,14 +301,11 @@ impl ActiveLimit {
 
     pub(super) fn has_room(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
         let can_show_queue = || self.classes.contains(class) && self.quick_time(class).is_some();
-        // Its response would acknowledge the slower requests long before they end.
-        let overtakes = || {
-            let expected = self.times[class.index()].expected();
-            let both = self.windows.get(&backend).zip(expected);
-            both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
-        };
-        (!self.tests(backend) || can_show_queue())
-            && (self.room(backend, now) > 0 || self.is_proved() && overtakes())
+        // One slow request from each node of a cluster could keep the backend from draining.
+        let has_joined = self.evidence.is_from_peer && !self.is_proved() && self.covers(backend);
+        let is_reserved = self.tests(backend) || has_joined;
+        (!is_reserved || can_show_queue())
+            && (self.room(backend, now) > 0 || self.would_overtake(backend, class))
     }
 
     /// Returns how many more requests a backend may get, or 1 if it has no window.
@@ -416,7 +443,13 @@ impl ActiveLimit {
         if is_congested {
             self.congested = now;
         }
-        if self.is_proved() && now < self.congested + BRIEF_WAITS_MAX {
+        if now < self.congested + BRIEF_WAITS_MAX {
+            self.prolong(now);
+        }
+    }
+
+    pub(super) fn prolong(&mut self, now: Duration) {
+        if self.is_proved() {
             self.deadline = self.deadline.max(now + IDLE_MAX);
         }
     }
@@ -445,6 +478,14 @@ impl ActiveLimit {
 
     fn is_proved(&self) -> bool {
         self.phase == LimitPhase::Limiting
+    }
+
+    /// Reports whether a response would acknowledge the requests in a window long before they end.
+    fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
+        let expected = self.times[class.index()].expected();
+        let both = self.windows.get(&backend).zip(expected);
+        self.is_proved()
+            && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
     fn has_response(&self) -> bool {
@@ -486,7 +527,8 @@ impl ActiveLimit {
     /// The slow checks must be of several classes if several were late, because one that has become
     /// slow by itself may be what fills the backends.
     fn is_refuted(&self, now: Duration) -> bool {
-        if self.slow_checks(now).count() < VERDICT_LENGTH {
+        let is_lasting = self.slow_checks(now.saturating_sub(SLOW_TIME_MAX)).count() > 0;
+        if self.slow_checks(now).count() < VERDICT_LENGTH || self.is_proved() && !is_lasting {
             return false;
         }
         let slow: ClassSet = self.slow_checks(now).collect();
@@ -520,27 +562,28 @@ impl ActiveLimit {
     /// Acknowledges a request, and resizes the window of its backend.
     fn adjust(&mut self, request: SentRequest, took: Duration) {
         let is_proved = self.is_proved();
+        let can_show_queue = self.quick_time(request.class).is_some();
         let Some(window) = self.windows.get_mut(&request.backend) else {
             return;
         };
         let Some(acknowledgement) = window.acknowledge(request.number) else {
             return;
         };
-        let base = self.times[request.class.index()].base.get_or_insert(took);
-        // Other nodes may fill the queue, so the base rises only if the window cannot shrink.
-        if request.met_no_queue && (took < *base || window.size(true) == 1) {
-            *base = (*base + took) / 2;
+        let times = &mut self.times[request.class.index()];
+        let base = times.base.get_or_insert(took);
+        if request.met_no_queue {
+            // It may have met the queue of other nodes, which must not become the new normal.
+            let highest = match times.usual {
+                Some(usual) if can_show_queue => usual,
+                _ if window.size(true) == 1 => Duration::MAX,
+                usual => usual.unwrap_or_default().max(*base),
+            };
+            *base = highest.min((*base + took) / 2);
         }
         if !is_proved {
             return;
         }
-        // A small window tolerates a longer queue, or the node with the lowest base would starve
-        // (Kumar et al., "Swift", 2020).
-        let tolerance = self
-            .evidence
-            .patience
-            .div_f32(4.0 * (window.size(true) as f32).sqrt());
-        let lateness = took.div_duration_f32(*base * 3 / 2 + tolerance);
+        let lateness = took.div_duration_f32(self.evidence.time_max(*base, window.size(true)));
         if lateness > 1.0 {
             window.decrease(lateness, request.number, self.newest);
         } else {
@@ -551,8 +594,12 @@ impl ActiveLimit {
     /// Returns the time within which a response shows that the delay has gone. `None` if the delay
     /// is too small to show in the response times of this class.
     fn quick_time(&self, class: UrlClass) -> Option<Duration> {
-        let usual = self.times[class.index()].usual?;
-        let delay = self.evidence.delay;
-        (class == self.evidence.class || usual < delay / 2).then(|| 2 * usual + delay / 4)
+        let ClassTimes { usual, base, .. } = self.times[class.index()];
+        let (usual, delay) = (usual?, self.evidence.delay);
+        let mut time = 2 * usual + delay / 4;
+        if let Some(base) = base.filter(|_| self.is_proved()) {
+            time = time.min(self.evidence.time_max(base, 1));
+        }
+        (class == self.evidence.class || usual < delay / 2).then_some(time)
     }
 }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::ResponseWait;
 use super::active::DRAIN_MAX;
+use super::{LimitReport, ResponseWait};
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
 
@@ -99,6 +99,17 @@ pub(super) struct Evidence {
     pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
     pub(super) has_grown: bool,
+    /// True if it is enough only together with the report of another node.
+    pub(super) is_from_peer: bool,
+}
+
+impl Evidence {
+    /// Returns how long a request that needs `base` may take under a window of this size. A small
+    /// window tolerates a longer queue, or the node with the lowest base would starve (Kumar et
+    /// al., "Swift", 2020).
+    pub(super) fn time_max(self, base: Duration, window: usize) -> Duration {
+        base * 3 / 2 + self.patience.div_f32(4.0 * (window as f32).sqrt())
+    }
 }
 
 impl Detector {
@@ -201,6 +212,22 @@ impl Detector {
             work: *lost_work.get(lost_work.len() / 2)?,
             bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
+            is_from_peer: false,
+        })
+    }
+
+    /// Returns the evidence that `class` waits in the queue that another node has found.
+    pub(super) fn confirm(&self, report: LimitReport, class: UrlClass) -> Option<Evidence> {
+        let streak = self.streaks.get(&class)?;
+        (streak.was_reliable && streak.length > 1 || streak.is_long()).then(|| Evidence {
+            class,
+            usual: streak.usual,
+            delay: streak.delay.max(report.patience),
+            patience: report.patience,
+            work: streak.usual,
+            bypassing: self.bypassing(streak),
+            has_grown: true,
+            is_from_peer: true,
         })
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A limit helps only if requests wait inside a backend. So the [`detector`] looks for that queue,
 //! the [`active`] limit keeps testing that it exists, and a [`window`] for each backend bounds it.
-//! Other groups have only the detector, for their status. README.md has the decisions.
+//! Other groups have only the detector, for their status. In a cluster, reports from the [`peers`]
+//! make the nodes act together. README.md has the decisions.
 //!
 //! At rest, a response only reads a word and the usual time of its class. All else is behind one
 //! lock, which the workers of a node share. Workers that start a request at the same instant may
@@ -10,6 +11,7 @@
 
 mod active;
 mod detector;
+mod peers;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -28,6 +30,7 @@ use weir_state::LimitPhase;
 
 use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
+pub use self::peers::LimitReport;
 use self::state::LimitState;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
@@ -78,6 +81,10 @@ pub(super) struct CappableClasses {
     pub(super) late: ClassSet,
     /// Those that usually take far longer than a late one.
     pub(super) costly: ClassSet,
+    /// The costly ones that respond too soon to be long polls.
+    pub(super) working: ClassSet,
+    /// True if requests wait in the backends behind those of other nodes.
+    pub(super) is_delayed: bool,
 }
 
 /// A wait for the head of a response that has ended.
@@ -168,6 +175,7 @@ impl AutoLimit {
             work: usual,
             bypassing: ClassSet::default(),
             has_grown: true,
+            is_from_peer: false,
         };
         let size = size as f32 / group.backends().len().max(1) as f32;
         self.change(now_micros, |state| {
@@ -175,6 +183,21 @@ impl AutoLimit {
                 ActiveLimit::resume(evidence, ClassSet::from_bits(classes), size, state.now());
             state.activate(active);
         });
+    }
+
+    /// Returns what the other nodes of a cluster must be told once a second, if anything.
+    #[must_use]
+    pub fn report(&self, now_micros: u64) -> Option<LimitReport> {
+        if self.limited_classes().is_empty() {
+            return None;
+        }
+        self.change(now_micros, |state| state.active()?.report(state.now()))
+    }
+
+    /// Records the report of another node. While it counts, two late requests start the limit here,
+    /// and a proved limit stays in force.
+    pub fn receive(&self, report: LimitReport, now_micros: u64) {
+        self.change(now_micros, |state| state.receive(report));
     }
 
     /// Lets time pass while requests wait: probes become due, and deadlines pass. If a proved
@@ -190,14 +213,19 @@ impl AutoLimit {
         let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
             let now = state.now();
+            let is_shared = state.is_shared();
             let active = state.active_mut()?;
             if is_awaited {
                 active.note_waiting(is_congested, now);
+                // A capped client that leaves early waits only briefly, however much it sends.
+                if self.queue.has_caps() {
+                    active.prolong(now);
+                }
                 // A quick request may be admitted to a window that has no room for others.
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
             }
-            active.cappable(now)
+            active.cappable(is_shared, now)
         })
     }
 

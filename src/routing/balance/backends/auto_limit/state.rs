@@ -11,6 +11,7 @@ use weir_state::LimitPhase;
 use super::ResponseWait;
 use super::active::{ActiveLimit, Conclusion, DRAIN_MAX};
 use super::detector::{Detector, Evidence};
+use super::peers::{LimitReport, PeerLimits};
 use crate::backends::judgement::{ClassSet, LATE_MIN};
 use crate::table::Group;
 
@@ -24,6 +25,7 @@ pub(super) struct LimitState {
     /// One for the group, or one for each backend if its requests can go to no other.
     detectors: BTreeMap<Option<BackendSlot>, Detector>,
     active: Option<Box<ActiveLimit>>,
+    peers: PeerLimits,
     next_test: Duration,
     /// By when the requests that had waited for the last limit were sent. They went out together,
     /// so their responses come in the order of their delays, which would look like a rise.
@@ -47,6 +49,15 @@ impl LimitState {
 
     pub(super) fn activate(&mut self, active: ActiveLimit) {
         self.active = Some(Box::new(active));
+    }
+
+    /// Reports whether another node needs the limit too.
+    pub(super) fn is_shared(&self) -> bool {
+        self.peers.latest(self.now).is_some()
+    }
+
+    pub(super) fn receive(&mut self, report: LimitReport) {
+        self.peers.receive(report, self.now);
     }
 
     /// Returns the classes whose prompt responses must be recorded.
@@ -102,6 +113,9 @@ impl LimitState {
         let Some(conclusion) = self.active().and_then(|active| active.conclusion(self.now)) else {
             return false;
         };
+        if conclusion == Conclusion::Recovered && self.is_shared() {
+            return false;
+        }
         self.deactivate(conclusion);
         true
     }
@@ -154,7 +168,10 @@ impl LimitState {
         let Some(detector) = self.detectors.get(&scope) else {
             return;
         };
-        let Some(evidence) = detector.evidence() else {
+        let own = detector.evidence();
+        let report = self.peers.latest(self.now);
+        let confirmed = || detector.confirm(report?, sample.class);
+        let Some(evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {
             return;
         };
         // A backend that is silent while others respond is ejected instead.
@@ -193,6 +210,9 @@ impl LimitState {
         if active.phase() == LimitPhase::Testing {
             self.next_test = self.now + TEST_PAUSE;
             return;
+        }
+        if conclusion == Conclusion::Refuted {
+            self.peers.note_refutation(self.now);
         }
         self.detectors.clear();
         self.released = self.now + LATE_MIN;

@@ -62,11 +62,12 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         work: USUAL,
         bypassing: ClassSet::default(),
         has_grown: true,
+        is_from_peer: false,
     };
-    let usual = |class| match class {
-        _ if class == files() => Some(millis(2)),
-        _ if class == reports() => Some(millis(1500)),
-        _ => Some(USUAL),
+    let unusual = [(files(), millis(2)), (reports(), millis(1500))];
+    let usual = |class| {
+        let found = unusual.iter().find(|(other, _)| *other == class);
+        Some(found.map_or(USUAL, |(_, time)| *time))
     };
     let mut active = ActiveLimit::new(evidence, phase, backend, usual, Duration::ZERO);
     active.add_late_classes(ClassSet::default().with(page()));
@@ -123,6 +124,44 @@ fn slow_responses_without_a_queue_refute_the_limit() {
     let mut active = begin(LimitPhase::Draining, None);
     let now = drain(&mut active, millis(2000));
     assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
+}
+
+/// Other nodes may be what delays the responses, so the delay must not become the new normal.
+#[test]
+fn proved_limit_is_refuted_only_by_a_lasting_delay() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let mut now = drain(&mut active, USUAL);
+    for second in 1..=21 {
+        assert_eq!(active.conclusion(now), None, "second {second}");
+        let request = active.send(FIRST, page(), now).unwrap();
+        now += millis(1000);
+        active.record_response(request, millis(1000), now);
+        assert_eq!(active.room(FIRST, now), 1);
+        assert!(!active.cappable(false, now).unwrap().is_delayed);
+        assert!(active.cappable(true, now).unwrap().is_delayed);
+    }
+    assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
+}
+
+#[test]
+fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_need() {
+    let report = begin(LimitPhase::Draining, None).report(Duration::ZERO);
+    let mut detector = Detector::default();
+    let confirmed = [1, 2].map(|client| {
+        detector.record(&response(client, millis(900)), Duration::ZERO);
+        detector.confirm(report.unwrap(), page())
+    });
+    assert_eq!(confirmed[0], None, "one late response may be chance");
+
+    let usual = |class| (class == page()).then_some(USUAL);
+    let evidence = confirmed[1].unwrap();
+    let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
+    assert_eq!(active.report(Duration::ZERO), None);
+    assert!(!active.has_room(FIRST, reports(), Duration::ZERO));
+    let now = drain(&mut active, USUAL);
+    assert!(active.has_room(FIRST, reports(), now));
+    assert!(active.report(now).unwrap().is_proved);
+    assert_eq!(active.report(now + IDLE_MAX), None);
 }
 
 #[test]

@@ -8,6 +8,9 @@
 //! Requests that wait behind costly ones in a backend are long too. So a URL class gets a cap only
 //! in favour of one whose requests have lately been much shorter, and keeps it when another
 //! gets one.
+//!
+//! Under the adaptive limit, the others may wait in the backends instead, because each of many
+//! nodes sends one long request. A cap then falls below one, and leaves pauses between requests.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +31,9 @@ const REST_MICROS_MAX: u64 = 60_000_000;
 /// the adaptive limit in force, which must end soon after its cause.
 const ADAPTIVE_SPEEDUP: u64 = 4;
 
+/// The lowest cap: a request in flight for this share of the time.
+const CAP_MIN: f32 = 1.0 / 16.0;
+
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
@@ -41,6 +47,9 @@ pub(crate) struct Scarcity {
     pub(super) is_local: bool,
     /// The number of places under the fixed limits; 0 if there are none.
     pub(super) places: u32,
+    /// True if requests wait in backends that other nodes use too, and the adaptive limit of this
+    /// node cannot fall any further.
+    pub(super) is_delayed: bool,
 }
 
 #[derive(Default)]
@@ -50,19 +59,18 @@ pub(super) struct Caps {
     is_starving: bool,
     /// All requests in flight at the last review.
     total: u32,
-    client: Option<(KeyIndex, Cap)>,
-    urls: BTreeMap<KeyIndex, Cap>,
-    costs: BTreeMap<KeyIndex, UrlCost>,
+    by_key: BTreeMap<KeyIndex, Cap>,
+    costs: BTreeMap<KeyIndex, Cost>,
 }
 
-/// The requests of a URL class in about the last 20 reviews.
+/// The requests of a client or URL class in about the last 20 reviews.
 #[derive(Clone, Copy, Default)]
-struct UrlCost {
+struct Cost {
     in_flight: f32,
     begun: f32,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Cap {
     in_flight_max: f32,
     /// It rises no higher than this for `rest_micros` from `changed_micros`.
@@ -73,6 +81,10 @@ struct Cap {
     is_contested: bool,
     changed_micros: u64,
     rest_micros: u64,
+    /// By how many reviews its requests have exceeded a cap below one. It pauses until that is 0.
+    excess: f32,
+    /// True if no request has begun since it was lowered for a delay.
+    is_untried: bool,
 }
 
 /// The longest waits of the requests for whose sake each cap would be lowered.
@@ -91,7 +103,7 @@ struct Heaviest {
 
 impl Caps {
     pub(super) fn is_empty(&self) -> bool {
-        self.client.is_none() && self.urls.is_empty() && !self.is_starving
+        self.by_key.is_empty() && !self.is_starving
     }
 
     pub(super) fn is_starving(&self) -> bool {
@@ -100,25 +112,19 @@ impl Caps {
 
     /// Reports whether a client or URL class may have no further request in flight.
     pub(super) fn is_reached(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
-        self.find(key)
-            .is_some_and(|cap| loads.get(key) >= cap.in_flight_max as u32)
+        self.by_key.get(&key).is_some_and(|cap| {
+            loads.get(key) >= (cap.in_flight_max as u32).max(1) || cap.excess > 0.0
+        })
     }
 
     /// Reports whether a client or URL class is holding up others.
     pub(super) fn is_contested(&self, key: KeyIndex) -> bool {
-        self.find(key).is_some_and(|cap| cap.is_contested)
+        self.by_key.get(&key).is_some_and(|cap| cap.is_contested)
     }
 
     /// Reports whether a client or URL class is holding up others with nearly all places.
     pub(super) fn is_monopoly(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
         self.is_contested(key) && self.has_nearly_all(key, loads)
-    }
-
-    fn find(&self, key: KeyIndex) -> Option<&Cap> {
-        match &self.client {
-            Some((client, cap)) if *client == key => Some(cap),
-            _ => self.urls.get(&key),
-        }
     }
 
     /// Adjusts the caps, if that is due.
@@ -130,7 +136,7 @@ impl Caps {
         now_micros: u64,
     ) {
         for class in scarcity.exempt.iter() {
-            self.urls.remove(&class.into());
+            self.by_key.remove(&class.into());
         }
         let interval = now_micros.abs_diff(self.reviewed_micros);
         if interval < REVIEW_MICROS {
@@ -138,15 +144,14 @@ impl Caps {
         }
         self.reviewed_micros = now_micros;
         let stranded = scarcity.stranded;
-        self.relax(loads, scarcity);
+        self.by_key
+            .retain(|key, cap| cap.relax(loads.usage(*key), scarcity, now_micros));
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
             self.costs.clear();
         } else {
-            for key in ClassSet::ALL.iter().map(KeyIndex::from) {
-                self.costs.entry(key).or_default().add(loads.usage(key));
-            }
+            self.add_costs(loads);
         }
         let client = Heaviest::find(KeyIndex::clients(), loads, stranded);
         let classes = ClassSet::ALL
@@ -157,29 +162,76 @@ impl Caps {
         if let Some(key) = client.key
             && waits.for_client >= REVIEW_MICROS
         {
-            let cap = self.tighten(self.find(key), loads.get(key), waits.for_client);
-            self.client = Some((key, cap));
+            // Under the adaptive limit, a delay can make any client look heavy for a moment.
+            if scarcity.places > 0 {
+                self.by_key
+                    .retain(|other, _| *other == key || !other.is_client());
+            }
+            self.tighten(key, loads.get(key), waits.for_client);
         }
         if let Some(key) = url.key
             && waits.for_url >= REVIEW_MICROS
         {
-            let cap = self.tighten(self.urls.get(&key), loads.get(key), waits.for_url);
-            self.urls.insert(key, cap);
+            self.tighten(key, loads.get(key), waits.for_url);
+        }
+        if scarcity.is_delayed {
+            self.relieve_backends(loads, scarcity.exempt);
         }
         // Others have waited for a restart, or backends have joined since.
         if !scarcity.is_local {
-            let is_outgrown = |cap: &Cap| scarcity.places > 2 * cap.total;
-            self.client.take_if(|(_, cap)| is_outgrown(cap));
-            self.urls.retain(|_, cap| !is_outgrown(cap));
+            self.by_key
+                .retain(|_, cap| scarcity.places <= 2 * cap.total);
         }
     }
 
-    fn relax(&mut self, loads: &KeyLoads, scarcity: Scarcity) {
-        let now_micros = self.reviewed_micros;
-        self.client
-            .take_if(|(key, cap)| !cap.relax(loads.usage(*key), scarcity, now_micros));
-        self.urls
-            .retain(|key, cap| cap.relax(loads.usage(*key), scarcity, now_micros));
+    fn add_costs(&mut self, loads: &KeyLoads) {
+        let classes = ClassSet::ALL.iter().map(KeyIndex::from);
+        for key in KeyIndex::clients().chain(classes) {
+            if loads.get(key) > 0 || !key.is_client() {
+                self.costs.entry(key).or_default();
+            }
+        }
+        self.costs.retain(|key, cost| {
+            cost.add(loads.usage(*key));
+            !key.is_client() || cost.in_flight > 0.3
+        });
+    }
+
+    /// Lowers the caps of the likely causes of a delay in the backends. Their requests in flight
+    /// would not tell, because all requests are long meanwhile.
+    fn relieve_backends(&mut self, loads: &KeyLoads, exempt: ClassSet) {
+        let client = self.dominant_client();
+        let quickest = self
+            .costs
+            .iter()
+            .filter(|(key, cost)| !key.is_client() && cost.begun > 1.0)
+            .fold(f32::MAX, |least, (_, cost)| least.min(cost.duration()));
+        for (&key, cost) in &self.costs {
+            let is_cause = if key.is_client() {
+                client == Some(key)
+            } else {
+                !key.is_in(exempt) && cost.in_flight > 1.0 && cost.duration() / 1.5 > quickest
+            };
+            // A pause makes its cause look harmless.
+            if is_cause || self.by_key.get(&key).is_some_and(|cap| cap.excess > 0.0) {
+                let cap = self.by_key.entry(key).or_insert(Cap {
+                    in_flight_max: loads.get(key).max(1) as f32,
+                    ..Cap::default()
+                });
+                cap.back_off(self.reviewed_micros);
+            }
+        }
+    }
+
+    /// Returns the client that has lately had twice as much in flight as any of the others.
+    fn dominant_client(&self) -> Option<KeyIndex> {
+        let clients = self.costs.iter().filter(|(key, _)| key.is_client());
+        let mut clients: Vec<_> = clients.map(|(key, cost)| (*key, cost.in_flight)).collect();
+        clients.sort_unstable_by(|one, other| other.1.total_cmp(&one.1));
+        match clients[..] {
+            [(key, most), (_, second), ..] if most > 2.0 * second => Some(key),
+            _ => None,
+        }
     }
 
     /// Finds how long requests have waited for the heaviest client and URL class.
@@ -230,22 +282,25 @@ impl Caps {
         4 * loads.get(key) > 3 * self.total
     }
 
-    /// Returns the cap that replaces an `earlier` one, after others have `waited` for the requests
-    /// that are `held`.
-    fn tighten(&self, earlier: Option<&Cap>, held: u32, waited: u64) -> Cap {
-        let earlier = earlier.map_or(1.0, |cap| cap.ceiling);
-        Cap {
-            in_flight_max: (held / 2).max(1) as f32,
-            ceiling: earlier.max((held * 7 / 8) as f32),
-            total: self.total,
-            is_contested: true,
-            changed_micros: self.reviewed_micros,
-            rest_micros: (waited * REST_FACTOR).min(REST_MICROS_MAX),
+    /// Lowers the cap of a key, after others have `waited` for the requests that it has `held`.
+    fn tighten(&mut self, key: KeyIndex, held: u32, waited: u64) {
+        let cap = self.by_key.entry(key).or_insert(Cap {
+            in_flight_max: 1.0,
+            ceiling: 1.0,
+            ..Cap::default()
+        });
+        if cap.in_flight_max >= 1.0 {
+            cap.in_flight_max = (held / 2).max(1) as f32;
         }
+        cap.ceiling = cap.ceiling.max((held * 7 / 8) as f32);
+        cap.total = self.total;
+        cap.is_contested = true;
+        cap.changed_micros = self.reviewed_micros;
+        cap.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
     }
 }
 
-impl UrlCost {
+impl Cost {
     fn add(&mut self, usage: IntervalLoad) {
         const KEPT: f32 = 0.95;
         self.in_flight = self.in_flight * KEPT + usage.in_flight as f32;
@@ -259,6 +314,18 @@ impl UrlCost {
 }
 
 impl Cap {
+    /// Lowers the cap, unless the last decrease has yet to show an effect, and lets it rest.
+    fn back_off(&mut self, now_micros: u64) {
+        self.changed_micros = now_micros;
+        self.rest_micros = self.rest_micros.max(REST_MICROS_MAX / 3);
+        if !std::mem::replace(&mut self.is_untried, true) {
+            // With one request from each node, the backends may have many times too much.
+            let divisor = if self.in_flight_max < 2.0 { 4.0 } else { 2.0 };
+            self.ceiling = (self.in_flight_max * 7.0 / 8.0).max(CAP_MIN);
+            self.in_flight_max = (self.in_flight_max / divisor).max(CAP_MIN);
+        }
+    }
+
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
     /// slower it rises. Returns false if it is no longer needed.
     fn relax(&mut self, usage: IntervalLoad, scarcity: Scarcity, now_micros: u64) -> bool {
@@ -274,9 +341,18 @@ impl Cap {
             return false;
         }
         self.is_contested = false;
-        self.in_flight_max += usage.begun as f32 / 8.0;
+        self.is_untried &= usage.begun == 0;
+        let has_pauses = self.in_flight_max < 1.0;
+        self.excess = if has_pauses {
+            (self.excess + usage.in_flight.min(1) as f32 - self.in_flight_max).max(0.0)
+        } else {
+            0.0
+        };
+        self.in_flight_max += usage.begun as f32 / 8.0 * self.in_flight_max.min(1.0);
         if !is_resting {
-            self.in_flight_max += self.in_flight_max * speed as f32 / 64.0;
+            // Between rare requests, it takes longer to notice that there are too many.
+            let steps = if has_pauses { 128.0 } else { 64.0 };
+            self.in_flight_max += self.in_flight_max * speed as f32 / steps;
         } else if usage.begun <= usage.in_flight {
             self.in_flight_max = self.in_flight_max.min(self.ceiling);
         } else {

@@ -178,6 +178,10 @@ impl KeyIndex {
         (0..KEYS as u16).map(KeyIndex)
     }
 
+    pub(super) fn is_client(self) -> bool {
+        self.index() < KEYS
+    }
+
     pub(super) fn is_in(self, classes: ClassSet) -> bool {
         classes.iter().any(|class| self == class.into())
     }

@@ -12,8 +12,8 @@ use weir_base::id::GroupSlot;
 use super::caps::Scarcity;
 use super::{InFlightGuard, WaitQueue};
 use crate::backends::attempt::AbandonedWork;
-use crate::backends::auto_limit::{AutoLimit, CappableClasses};
-use crate::backends::judgement::ClassSet;
+use crate::backends::auto_limit::AutoLimit;
+use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::table::Group;
 
 const INTERVAL_MICROS: u64 = 50_000;
@@ -126,14 +126,14 @@ impl ContendedGroup {
         let scarcity = match cappable {
             // Under the adaptive limit, a URL class has a cap only while it is late or costly.
             Some(cappable) if !has_fixed_limit => {
-                let CappableClasses { late, costly } = cappable;
-                let others = ClassSet::ALL
-                    .iter()
-                    .filter(|class| !late.union(costly).contains(*class));
-                let exempt = self.scarcity.exempt.union(others.collect());
+                let is_exempt = |class: &UrlClass| {
+                    self.scarcity.exempt.contains(*class) && !cappable.working.contains(*class)
+                        || !cappable.late.union(cappable.costly).contains(*class)
+                };
                 Some(Scarcity {
-                    exempt,
-                    costly,
+                    exempt: ClassSet::ALL.iter().filter(is_exempt).collect(),
+                    costly: cappable.costly,
+                    is_delayed: cappable.is_delayed,
                     ..self.scarcity
                 })
             }
