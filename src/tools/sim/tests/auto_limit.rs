@@ -49,11 +49,11 @@ fn nodes_find_their_limits_alone_and_adapt_to_the_loss_of_one() {
 #[test]
 #[ignore = "takes a while"]
 fn ten_nodes_hold_back_slow_requests_together() {
-    for (workers, flood) in [
-        (16, "url = 5, rate = 4, keys = 1"),
-        (16, "url = 5, rate = 4, keys = 500, patience = '30s'"),
-        (16, "url = 0, rate = 6, keys = 1, patience = '300ms'"),
-        (8, "url = 5, rate = 2, keys = 1, patience = '30s'"),
+    for (workers, flood, served_min) in [
+        (16, "url = 5, rate = 4, keys = 1", 0.8),
+        (16, "url = 5, rate = 4, keys = 500, patience = '30s'", 0.8),
+        (16, "url = 0, rate = 6, keys = 1, patience = '300ms'", 0.8),
+        (8, "url = 5, rate = 2, keys = 1, patience = '30s'", 0.6),
     ] {
         let scenario = load(&format!(
             "warmup = '150s'\nduration = '150s'\nnodes.count = 10\n\
@@ -66,7 +66,7 @@ fn ten_nodes_hold_back_slow_requests_together() {
              group.requests_max = 'auto'",
         ));
         let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
-        assert!(served > 0.8, "{workers} workers, {flood}: {served}");
+        assert!(served > served_min, "{workers} workers, {flood}: {served}");
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The queue of a backend belongs to all nodes. If only some of them hold requests back, the others
 //! keep it full, and it looks like a slow backend. So they must begin and end together.
+//!
+//! A report is never enough to start a limit, because the path of another node may be what is slow.
+//! Windows are not shared: small ones grow by a larger share, so they even out.
 
 use std::time::Duration;
 

@@ -145,7 +145,8 @@ impl LimitState {
             if !sample.has_response && sample.is_reliable {
                 active.note_lost_client(sample.backend, self.now);
             }
-            // One late request may be chance, unless it is very late.
+            // One late request may be chance, unless it is very late. A class must not join just
+            // because a client has left: if it is prompt, its responses would acknowledge a flood.
             active.add_late_classes(detector.late_classes(2));
             if sample.is_late() && sample.took > active.evidence().patience / 2 {
                 active.add_late_classes(ClassSet::default().with(sample.class));
