@@ -111,7 +111,7 @@ impl From<SharedBackendStats> for ZoneReport {
 pub struct LimitMessage {
     /// Identifies the group.
     pub key: u64,
-    /// True if the node has seen that the limit helps.
+    /// True if the limit has made the responses quick, and they still are.
     pub is_proved: bool,
     /// How long its clients waited before they gave up.
     pub patience_micros: u32,

@@ -80,6 +80,27 @@ fn nodes_do_not_keep_each_other_limited_while_a_database_is_slow() {
     assert!(end.is_some_and(|end| end < 70.0), "{end:?}");
 }
 
+/// The delay is about what the limit tolerates, so some responses are quick and others are not.
+#[test]
+#[ignore = "takes a while"]
+fn limit_adapts_to_a_database_that_has_slowed_during_a_flood() {
+    for (nodes, delay) in [(1, 600), (4, 600), (4, 1300)] {
+        let scenario = load(&format!(
+            "warmup = '120s'\nduration = '60s'\nnodes.count = {nodes}\n\
+             traffic = {{ rate = 30, patience = '2s', kind = [\n\
+               {{ name = 'flood', url = 5, rate = 30, at = '30s', lasts = '25s', keys = 1, \
+                  measured = false, work = {{ mean = '3s' }} }},\n\
+             ] }}\n\
+             work = {{ distribution = 'lognormal', mean = '100ms', sigma = 0.5 }}\n\
+             backends = [{{ capacity = 64, discipline = 'queue' }}]\n\
+             failure = [{{ kind = 'delay', by = '{delay}ms', at = '50s' }}]\n\
+             group.requests_max = 'auto'",
+        ));
+        let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+        assert!(served > 0.9, "{nodes} nodes, {delay} ms: {served}");
+    }
+}
+
 #[test]
 fn backends_that_are_slower_but_not_full_keep_their_traffic() {
     let slow = "[[failure]]\nkind = \"slow\"\nfactor = 0.25\nat = \"5s\"";

@@ -126,7 +126,7 @@ impl World<'_> {
         }
     }
 
-    /// Lets each node tell the others whether it needs the adaptive limit, as those of a cluster do.
+    /// Lets each node tell the others whether it needs the adaptive limit, as in a cluster.
     pub(super) fn report_limits(&self) {
         let now_micros = self.micros();
         let limits = self.balancers.iter().map(|one| one.group().auto_limit());

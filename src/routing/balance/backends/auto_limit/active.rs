@@ -2,7 +2,7 @@
 //!
 //! From the first response until the queue is proved, the limit has a deadline that no traffic can
 //! extend. After that, a window stays small only while responses are later than those of a backend
-//! without a queue, and the limit is refuted if the smallest windows do not help.
+//! without a queue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -35,9 +35,9 @@ const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
 /// refute it.
 const VERDICT_LENGTH: usize = 3;
 
-/// After the proof, they must also stay slow for this long, because the requests of other nodes or
-/// of a costly URL can fill the workers for a while.
-const SLOW_TIME_MAX: Duration = Duration::from_secs(20);
+/// For this long after a response that was as quick as usual, a delay may be the queue of other
+/// nodes. If it lasts longer, the backends have become slower.
+const FOREIGN_QUEUE_MAX: Duration = Duration::from_secs(20);
 
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -79,10 +79,17 @@ pub(super) struct ActiveLimit {
     /// The requests that have met no queue since the last quick response, with the time from which
     /// each is slow.
     checks: Vec<(SentRequest, Duration)>,
+    proof: Proof,
+    /// True while another node needs the limit too, so that a request can meet its queue.
+    is_shared: bool,
+}
+
+#[derive(Default)]
+struct Proof {
     /// The number of quick responses since the last slow check.
     quick: usize,
-    /// When the request was sent that has made these enough for a proof.
-    proof_sent: Option<Duration>,
+    /// When the request was sent that has made these enough.
+    sent: Option<Duration>,
 }
 
 /// The response times of a class without a queue, as far as they are known.
@@ -96,6 +103,8 @@ struct ClassTimes {
     has_recovered: bool,
     /// Until when it may have a cap for the sake of a quicker class.
     costly_end: Duration,
+    /// When a response last took about the usual time, or the queue was proved.
+    unqueued: Duration,
 }
 
 impl ClassTimes {
@@ -150,14 +159,15 @@ impl ActiveLimit {
                 base: usual,
                 has_recovered: false,
                 costly_end: Duration::ZERO,
+                unqueued: now,
             }),
             windows: BTreeMap::new(),
             others: None,
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
             checks: Vec::new(),
-            quick: 0,
-            proof_sent: None,
+            proof: Proof::default(),
+            is_shared: false,
         };
         active.cover(backend);
         active
@@ -189,13 +199,14 @@ impl ActiveLimit {
     /// Returns what the other nodes must know. It never repeats their own reports, with which the
     /// nodes could keep each other limited for good.
     pub(super) fn report(&self, now: Duration) -> Option<LimitReport> {
-        let is_needed = match self.phase {
+        let is_own = match self.phase {
             LimitPhase::Draining => !self.evidence.is_from_peer,
-            LimitPhase::Limiting => now < self.deadline,
+            LimitPhase::Limiting => true,
             LimitPhase::Behind | LimitPhase::Testing => false,
         };
-        is_needed.then_some(LimitReport {
-            is_proved: self.is_proved(),
+        let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
+        (is_own && now < self.deadline).then_some(LimitReport {
+            is_proved: self.is_proved() && is_quick,
             patience: self.evidence.patience,
         })
     }
@@ -215,7 +226,7 @@ impl ActiveLimit {
     }
 
     /// Returns the classes that may be what keeps the workers busy, once the queue is proved.
-    pub(super) fn cappable(&mut self, is_shared: bool, now: Duration) -> Option<CappableClasses> {
+    pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
         let quickest = self
             .late
             .iter()
@@ -240,7 +251,7 @@ impl ActiveLimit {
             late: self.late,
             costly,
             working: costly.iter().filter(is_work).collect(),
-            is_delayed: is_shared && self.slow_checks(now).any(|class| !costly.contains(class)),
+            is_delayed: self.is_delayed(costly, now),
         };
         if cappable.is_delayed {
             self.note_waiting(true, now);
@@ -415,11 +426,14 @@ impl ActiveLimit {
             self.count_quick(now.saturating_sub(took), now);
         }
         self.end_check(request, now);
+        if usual.is_some_and(|usual| took <= usual * 3 / 2) {
+            self.times[request.class.index()].unqueued = now;
+        }
         if is_prompt {
             self.times[request.class.index()].has_recovered = true;
             self.late = self.late.without(request.class);
         }
-        self.adjust(request, took);
+        self.adjust(request, took, now);
     }
 
     /// Compares the backend of a test with the others, whose newest late request was sent at
@@ -432,7 +446,7 @@ impl ActiveLimit {
         let Some(late_sent) = late_sent else {
             return self.cancel();
         };
-        if self.proof_sent.is_some_and(|sent| sent <= late_sent) {
+        if self.proof.sent.is_some_and(|sent| sent <= late_sent) {
             self.cover(None);
             self.begin_limiting(now);
         }
@@ -462,13 +476,25 @@ impl ActiveLimit {
         }
     }
 
+    /// Takes note of the latest report of another node. One that has the proof fills the backends
+    /// again, so this node could no longer get its own.
+    pub(super) fn follow(&mut self, report: Option<LimitReport>, now: Duration) {
+        self.is_shared = report.is_some();
+        let has_proof = report.is_some_and(|report| report.is_proved);
+        if has_proof && self.phase == LimitPhase::Draining && self.has_response() {
+            self.begin_limiting(now);
+        }
+    }
+
     pub(super) fn cancel(&mut self) {
         self.deadline = Duration::ZERO;
     }
 
     /// Returns why the limit is over, if it is.
     pub(super) fn conclusion(&self, now: Duration) -> Option<Conclusion> {
-        let is_expired = now >= self.deadline;
+        // Without a response, this node knows less than one that still needs the limit.
+        let follows = self.is_shared && (self.is_proved() || !self.has_response());
+        let is_expired = now >= self.deadline && !(follows && self.phase != LimitPhase::Testing);
         if self.is_refuted(now) || is_expired && !self.is_proved() {
             Some(Conclusion::Refuted)
         } else {
@@ -486,6 +512,24 @@ impl ActiveLimit {
         let both = self.windows.get(&backend).zip(expected);
         self.is_proved()
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
+    }
+
+    /// Reports whether quick requests seem to wait behind those of other nodes. Even a tolerable
+    /// delay counts once it has lasted a while, because only its end shows that it was a queue.
+    fn is_delayed(&self, costly: ClassSet, now: Duration) -> bool {
+        let is_lasting = |class: &UrlClass| {
+            self.quick_time(*class).is_some()
+                && !self.blames_other_nodes(*class, now + FOREIGN_QUEUE_MAX / 2)
+        };
+        self.slow_checks(now)
+            .chain(self.late.iter().filter(is_lasting))
+            .any(|class| !costly.contains(class) && self.blames_other_nodes(class, now))
+    }
+
+    /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
+    fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
+        let end = self.times[class.index()].unqueued + FOREIGN_QUEUE_MAX;
+        self.is_shared && self.is_proved() && now < end
     }
 
     fn has_response(&self) -> bool {
@@ -527,11 +571,14 @@ impl ActiveLimit {
     /// The slow checks must be of several classes if several were late, because one that has become
     /// slow by itself may be what fills the backends.
     fn is_refuted(&self, now: Duration) -> bool {
-        let is_lasting = self.slow_checks(now.saturating_sub(SLOW_TIME_MAX)).count() > 0;
-        if self.slow_checks(now).count() < VERDICT_LENGTH || self.is_proved() && !is_lasting {
+        let checks = || {
+            let slow = self.slow_checks(now);
+            slow.filter(|class| !self.blames_other_nodes(*class, now))
+        };
+        if checks().count() < VERDICT_LENGTH {
             return false;
         }
-        let slow: ClassSet = self.slow_checks(now).collect();
+        let slow: ClassSet = checks().collect();
         let telling = self
             .late
             .iter()
@@ -541,14 +588,14 @@ impl ActiveLimit {
 
     fn count_quick(&mut self, sent: Duration, now: Duration) {
         if self.slow_checks(now).next().is_some() {
-            self.quick = 0;
+            self.proof.quick = 0;
         }
         self.checks.clear();
-        self.quick += 1;
-        if self.quick < VERDICT_LENGTH {
+        self.proof.quick += 1;
+        if self.proof.quick < VERDICT_LENGTH {
             return;
         }
-        self.proof_sent.get_or_insert(sent);
+        self.proof.sent.get_or_insert(sent);
         if self.phase == LimitPhase::Draining {
             self.begin_limiting(now);
         }
@@ -557,12 +604,15 @@ impl ActiveLimit {
     fn begin_limiting(&mut self, now: Duration) {
         self.phase = LimitPhase::Limiting;
         self.deadline = now + IDLE_MAX;
+        for times in &mut self.times {
+            times.unqueued = now;
+        }
     }
 
     /// Acknowledges a request, and resizes the window of its backend.
-    fn adjust(&mut self, request: SentRequest, took: Duration) {
+    fn adjust(&mut self, request: SentRequest, took: Duration, now: Duration) {
         let is_proved = self.is_proved();
-        let can_show_queue = self.quick_time(request.class).is_some();
+        let may_be_foreign = self.blames_other_nodes(request.class, now);
         let Some(window) = self.windows.get_mut(&request.backend) else {
             return;
         };
@@ -572,13 +622,13 @@ impl ActiveLimit {
         let times = &mut self.times[request.class.index()];
         let base = times.base.get_or_insert(took);
         if request.met_no_queue {
-            // It may have met the queue of other nodes, which must not become the new normal.
-            let highest = match times.usual {
-                Some(usual) if can_show_queue => usual,
-                _ if window.size(true) == 1 => Duration::MAX,
-                usual => usual.unwrap_or_default().max(*base),
+            let mean = (*base + took) / 2;
+            // It exceeds the usual time only if no smaller window could make responses quicker.
+            *base = if window.size(true) == 1 && !may_be_foreign {
+                mean
+            } else {
+                mean.min(times.usual.unwrap_or_default().max(*base))
             };
-            *base = highest.min((*base + took) / 2);
         }
         if !is_proved {
             return;
@@ -597,7 +647,8 @@ impl ActiveLimit {
         let ClassTimes { usual, base, .. } = self.times[class.index()];
         let (usual, delay) = (usual?, self.evidence.delay);
         let mut time = 2 * usual + delay / 4;
-        if let Some(base) = base.filter(|_| self.is_proved()) {
+        if let Some(base) = base.filter(|_| self.is_proved() && self.is_shared) {
+            // The other nodes must be held to a delay that clients tolerate.
             time = time.min(self.evidence.time_max(base, 1));
         }
         (class == self.evidence.class || usual < delay / 2).then_some(time)

@@ -28,7 +28,7 @@ use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::RequestsMax;
 use weir_state::LimitPhase;
 
-use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX, SentRequest};
+use self::active::{ActiveLimit, Conclusion, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
 pub use self::peers::LimitReport;
 use self::state::LimitState;
@@ -200,6 +200,17 @@ impl AutoLimit {
         self.change(now_micros, |state| state.receive(report));
     }
 
+    /// Ends the limit if `group` no longer has the key, so that its caps hold no request back.
+    pub(super) fn end_if_turned_off(&self, group: &Group) {
+        if !self.limited_classes().is_empty() && !has_auto_limit(group) {
+            let now = self.state.lock().now();
+            self.change(now.as_micros() as u64, |state| {
+                state.deactivate(Conclusion::Recovered);
+            });
+            self.queue.open();
+        }
+    }
+
     /// Lets time pass while requests wait: probes become due, and deadlines pass. If a proved
     /// limit is in force, returns the classes that may get a cap.
     pub(super) fn run_timers(&self, now_micros: u64) -> Option<CappableClasses> {
@@ -213,7 +224,6 @@ impl AutoLimit {
         let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
             let now = state.now();
-            let is_shared = state.is_shared();
             let active = state.active_mut()?;
             if is_awaited {
                 active.note_waiting(is_congested, now);
@@ -225,7 +235,7 @@ impl AutoLimit {
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
             }
-            active.cappable(is_shared, now)
+            active.cappable(now)
         })
     }
 

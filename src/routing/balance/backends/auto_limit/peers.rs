@@ -16,7 +16,7 @@ const VALID_FOR: Duration = Duration::from_millis(3500);
 /// A node's report that it needs the limit of a group, by its own evidence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitReport {
-    /// True if it has seen that the limit helps, and false while its backends drain.
+    /// True if the limit has made its responses quick, and they still are.
     pub is_proved: bool,
     /// How long its clients waited before they gave up.
     pub patience: Duration,

@@ -51,11 +51,6 @@ impl LimitState {
         self.active = Some(Box::new(active));
     }
 
-    /// Reports whether another node needs the limit too.
-    pub(super) fn is_shared(&self) -> bool {
-        self.peers.latest(self.now).is_some()
-    }
-
     pub(super) fn receive(&mut self, report: LimitReport) {
         self.peers.receive(report, self.now);
     }
@@ -110,12 +105,12 @@ impl LimitState {
             }
         }
         self.now = self.now.max(now);
+        if let Some(active) = &mut self.active {
+            active.follow(self.peers.latest(self.now), self.now);
+        }
         let Some(conclusion) = self.active().and_then(|active| active.conclusion(self.now)) else {
             return false;
         };
-        if conclusion == Conclusion::Recovered && self.is_shared() {
-            return false;
-        }
         self.deactivate(conclusion);
         true
     }
@@ -204,7 +199,7 @@ impl LimitState {
         self.log_start(group);
     }
 
-    fn deactivate(&mut self, conclusion: Conclusion) {
+    pub(super) fn deactivate(&mut self, conclusion: Conclusion) {
         let Some(active) = self.active.take() else {
             return;
         };

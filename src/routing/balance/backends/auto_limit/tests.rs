@@ -1,6 +1,5 @@
 //! The rules of the limit, one at a time. The scoreboard of the simulator shows what they gain.
 
-use super::active::Conclusion;
 use super::detector::Detector;
 use super::*;
 
@@ -126,21 +125,22 @@ fn slow_responses_without_a_queue_refute_the_limit() {
     assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
 }
 
-/// Other nodes may be what delays the responses, so the delay must not become the new normal.
 #[test]
-fn proved_limit_is_refuted_only_by_a_lasting_delay() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let mut now = drain(&mut active, USUAL);
-    for second in 1..=21 {
-        assert_eq!(active.conclusion(now), None, "second {second}");
-        let request = active.send(FIRST, page(), now).unwrap();
-        now += millis(1000);
-        active.record_response(request, millis(1000), now);
-        assert_eq!(active.room(FIRST, now), 1);
-        assert!(!active.cappable(false, now).unwrap().is_delayed);
-        assert!(active.cappable(true, now).unwrap().is_delayed);
+fn delay_is_put_down_to_other_nodes_for_twenty_seconds() {
+    for (is_shared, seconds) in [(false, 3), (true, 20)] {
+        let mut active = begin(LimitPhase::Draining, None);
+        let mut now = drain(&mut active, USUAL);
+        active.follow(active.report(now).filter(|_| is_shared), now);
+        for second in 0..seconds {
+            assert_eq!(active.conclusion(now), None, "second {second}");
+            let is_delayed = active.cappable(now).unwrap().is_delayed;
+            assert_eq!(is_delayed, is_shared && second > 0);
+            let request = active.send(FIRST, page(), now).unwrap();
+            now += millis(1000);
+            active.record_response(request, millis(1000), now);
+        }
+        assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
     }
-    assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
 }
 
 #[test]

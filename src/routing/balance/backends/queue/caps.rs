@@ -60,12 +60,12 @@ pub(super) struct Caps {
     /// All requests in flight at the last review.
     total: u32,
     by_key: BTreeMap<KeyIndex, Cap>,
-    costs: BTreeMap<KeyIndex, Cost>,
+    costs: BTreeMap<KeyIndex, KeyCost>,
 }
 
 /// The requests of a client or URL class in about the last 20 reviews.
 #[derive(Clone, Copy, Default)]
-struct Cost {
+struct KeyCost {
     in_flight: f32,
     begun: f32,
 }
@@ -200,7 +200,7 @@ impl Caps {
     /// Lowers the caps of the likely causes of a delay in the backends. Their requests in flight
     /// would not tell, because all requests are long meanwhile.
     fn relieve_backends(&mut self, loads: &KeyLoads, exempt: ClassSet) {
-        let client = self.dominant_client();
+        let client = self.costly_client();
         let quickest = self
             .costs
             .iter()
@@ -223,15 +223,23 @@ impl Caps {
         }
     }
 
-    /// Returns the client that has lately had twice as much in flight as any of the others.
-    fn dominant_client(&self) -> Option<KeyIndex> {
-        let clients = self.costs.iter().filter(|(key, _)| key.is_client());
-        let mut clients: Vec<_> = clients.map(|(key, cost)| (*key, cost.in_flight)).collect();
-        clients.sort_unstable_by(|one, other| other.1.total_cmp(&one.1));
-        match clients[..] {
-            [(key, most), (_, second), ..] if most > 2.0 * second => Some(key),
-            _ => None,
-        }
+    /// Returns the client that has lately had twice as much in flight as any other, unless it only
+    /// sends many ordinary requests, as the users behind one address do.
+    fn costly_client(&self) -> Option<KeyIndex> {
+        let (mut clients, urls): (Vec<_>, Vec<_>) =
+            self.costs.iter().partition(|(key, _)| key.is_client());
+        clients.sort_unstable_by(|one, other| other.1.in_flight.total_cmp(&one.1.in_flight));
+        let [(&key, &cost), (_, second), ..] = clients[..] else {
+            return None;
+        };
+        let rest = KeyCost {
+            in_flight: urls.iter().map(|(_, url)| url.in_flight).sum::<f32>() - cost.in_flight,
+            begun: (urls.iter().map(|(_, url)| url.begun).sum::<f32>() - cost.begun).max(0.0),
+        };
+        (rest.begun > 2.0
+            && cost.in_flight > 2.0 * second.in_flight
+            && cost.duration() > 1.5 * rest.duration())
+        .then_some(key)
     }
 
     /// Finds how long requests have waited for the heaviest client and URL class.
@@ -254,13 +262,14 @@ impl Caps {
             let has_nothing = loads.get(claim.key()) == 0;
             self.is_starving |= has_nothing && waited >= REVIEW_MICROS;
             let is_proxy = client.is_major && client.key == Some(claim.key());
-            if has_nothing && (client.is_major || is_local) && !is_capped {
+            let is_costly = |key: KeyIndex| key.is_in(scarcity.costly);
+            let is_suspect = is_capped || url.key == Some(claim.url()) && is_costly(claim.url());
+            if has_nothing && (client.is_major || is_local) && !is_suspect {
                 waits.for_client = waits.for_client.max(waited);
             }
             if !(has_nothing || is_proxy) || is_local {
                 continue;
             }
-            let is_costly = |key: KeyIndex| key.is_in(scarcity.costly);
             let outweighs = |key| {
                 is_costly(key) && !is_costly(claim.url()) || self.outweighs(key, claim.url(), loads)
             };
@@ -300,7 +309,7 @@ impl Caps {
     }
 }
 
-impl Cost {
+impl KeyCost {
     fn add(&mut self, usage: IntervalLoad) {
         const KEPT: f32 = 0.95;
         self.in_flight = self.in_flight * KEPT + usage.in_flight as f32;

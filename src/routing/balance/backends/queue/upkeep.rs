@@ -46,6 +46,7 @@ struct ContendedGroup {
 impl LimitUpkeep {
     /// Looks after a group until its queue and its adaptive limit are at rest.
     pub fn watch(&mut self, group: &Group) {
+        group.auto_limit().end_if_turned_off(group);
         let known = self.groups.get(&group.slot());
         let scarcity = match known {
             Some(known) if known.is_current => known.scarcity,
