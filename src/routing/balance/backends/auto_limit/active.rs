@@ -481,7 +481,7 @@ impl ActiveLimit {
     pub(super) fn follow(&mut self, report: Option<LimitReport>, now: Duration) {
         self.is_shared = report.is_some();
         let has_proof = report.is_some_and(|report| report.is_proved);
-        if has_proof && self.phase == LimitPhase::Draining && self.has_response() {
+        if has_proof && self.phase == LimitPhase::Draining {
             self.begin_limiting(now);
         }
     }
