@@ -156,6 +156,7 @@ fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_ne
     let usual = |class| (class == page()).then_some(USUAL);
     let evidence = confirmed[1].unwrap();
     let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
+    active.add_late_classes(detector.late_classes(1));
     assert_eq!(active.report(Duration::ZERO), None);
     assert!(!active.has_room(FIRST, reports(), Duration::ZERO));
     let now = drain(&mut active, USUAL);
