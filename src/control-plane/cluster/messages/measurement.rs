@@ -106,23 +106,25 @@ impl From<SharedBackendStats> for ZoneReport {
     }
 }
 
-/// A node's report that it needs the adaptive limit of a group. It travels like a [`ZoneReport`].
+/// A node's report about the adaptive limit of a group. It travels like a [`ZoneReport`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitMessage {
     /// Identifies the group.
     pub key: u64,
+    pub is_needed: bool,
     /// True if the limit has made the responses quick, and they still are.
     pub is_proved: bool,
-    /// How long its clients waited before they gave up.
-    pub patience_micros: u32,
+    /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
+    /// the latest response was late.
+    pub micros: u32,
 }
 
 impl From<LimitMessage> for SharedBackendStats {
     fn from(message: LimitMessage) -> SharedBackendStats {
         SharedBackendStats {
             key: message.key,
-            responses: message.is_proved.into(),
-            latency_micros: message.patience_micros,
+            responses: u16::from(message.is_needed) | (u16::from(message.is_proved) << 1),
+            latency_micros: message.micros,
             ..SharedBackendStats::default()
         }
     }
@@ -132,8 +134,9 @@ impl From<SharedBackendStats> for LimitMessage {
     fn from(record: SharedBackendStats) -> LimitMessage {
         LimitMessage {
             key: record.key,
-            is_proved: record.responses > 0,
-            patience_micros: record.latency_micros,
+            is_needed: record.responses & 1 != 0,
+            is_proved: record.responses & 2 != 0,
+            micros: record.latency_micros,
         }
     }
 }

@@ -38,7 +38,7 @@ impl AutoLimits {
                     base: status.usual,
                     classes: status.classes,
                 };
-                Some((group_key(group), handed))
+                Some((limit_key(group), handed))
             })
             .collect()
     }
@@ -46,7 +46,7 @@ impl AutoLimits {
     pub(super) fn take_over(&self, limits: &BTreeMap<u64, HandedAutoLimit>) {
         let table = self.0.lock().upgrade();
         for group in table.iter().flat_map(|table| table.groups.iter()) {
-            if let Some(handed) = limits.get(&group_key(group)) {
+            if let Some(handed) = limits.get(&limit_key(group)) {
                 let limit = group.auto_limit();
                 limit.resume(
                     group,
@@ -60,6 +60,9 @@ impl AutoLimits {
     }
 }
 
-fn group_key(group: &Group) -> u64 {
-    weir_cluster::hash_strings(&[group.name()])
+/// Identifies the limit of a group or subset in all processes and on all nodes.
+pub(crate) fn limit_key(group: &Group) -> u64 {
+    let mut names = vec![group.name()];
+    names.extend(group.required().iter().map(|label| &**label));
+    weir_cluster::hash_strings(&names)
 }

@@ -4,7 +4,7 @@
 //! One task owns the state. Readers get the latest view that it has published, or wait for the
 //! next.
 
-mod auto_limits;
+pub(crate) mod auto_limits;
 mod check_sharing;
 mod limit_sharing;
 mod own_state;

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::backends::auto_limit::{AutoLimit, LimitReport};
+use weir_balance::backends::auto_limit::{AutoLimit, LimitNeed, LimitReport};
 use weir_balance::table::{Group, Table};
-use weir_cluster::{LimitMessage, hash_strings};
-use weir_config::RequestsMax;
+use weir_cluster::LimitMessage;
 
 use super::exchange::SendingOrder;
+use crate::cluster::auto_limits::limit_key;
 
-/// Maximum number of groups that are reported in a second. If there are more, they take turns.
+/// Maximum number of groups that are reported in a second. If more need their limit, they take
+/// turns. Delays fill the rest.
 const REPORTS_MAX: usize = 256;
 
 #[derive(Default)]
@@ -25,53 +26,65 @@ pub(super) struct LimitExchange {
 impl LimitExchange {
     pub(super) fn adopt(&mut self, before: Option<&Table>, table: &Table) {
         let changes = table.changed_groups_and_subsets(before);
-        let has_limit =
-            |group: &&Arc<Group>| group.config().requests_max == Some(RequestsMax::Auto);
         // A group may have moved to an earlier position, so all removals come first.
-        for group in changes.clone().filter_map(|it| it.before.filter(has_limit)) {
-            self.limits.remove(&limit_key(group));
+        let removed = changes.clone().filter_map(|change| change.before);
+        for group in removed.filter(|group| group.has_auto_limit()) {
+            self.limits.remove(&message_key(group));
         }
-        for group in changes.filter_map(|it| it.after.filter(has_limit)) {
+        let added = changes.filter_map(|change| change.after);
+        for group in added.filter(|group| group.has_auto_limit()) {
             let limit = Arc::clone(group.auto_limit());
-            self.limits.insert(limit_key(group), limit);
+            self.limits.insert(message_key(group), limit);
         }
     }
 
     /// Returns the messages of this second.
     pub(super) fn messages(&mut self, now_micros: u64) -> Vec<LimitMessage> {
-        let reports: BTreeMap<u64, LimitReport> = self
+        let (needs, delays): (BTreeMap<_, _>, BTreeMap<_, _>) = self
             .limits
             .iter()
-            .filter_map(|(key, limit)| Some((*key, limit.report(now_micros)?)))
-            .collect();
-        self.needed.keys = reports.keys().copied().collect();
-        let message = |key| LimitMessage {
-            key,
-            is_proved: reports[&key].is_proved,
-            patience_micros: reports[&key]
-                .patience
-                .as_micros()
-                .try_into()
-                .unwrap_or(u32::MAX),
-        };
-        let keys = self.needed.take(REPORTS_MAX);
-        keys.into_iter().map(message).collect()
+            .filter_map(|(&key, limit)| Some((key, to_message(key, limit.report(now_micros)?))))
+            .partition(|(_, message)| message.is_needed);
+        self.needed.keys = needs.keys().copied().collect();
+        let due = self.needed.take(REPORTS_MAX).into_iter();
+        let messages = due.map(|key| needs[&key]).chain(delays.into_values());
+        messages.take(REPORTS_MAX).collect()
     }
 
     /// Passes on the message of another node, if it is about a known limit.
     pub(super) fn receive(&self, message: LimitMessage, now_micros: u64) {
         if let Some(limit) = self.limits.get(&message.key) {
-            let report = LimitReport {
-                is_proved: message.is_proved,
-                patience: Duration::from_micros(message.patience_micros.into()),
-            };
-            limit.receive(report, now_micros);
+            limit.receive(to_report(message), now_micros);
         }
     }
 }
 
-fn limit_key(group: &Group) -> u64 {
-    let mut names = vec!["limit", group.name()];
-    names.extend(group.required().iter().map(|label| &**label));
-    hash_strings(&names)
+/// The bits are inverted, because the key of a backend is also a hash of two names.
+fn message_key(group: &Group) -> u64 {
+    !limit_key(group)
+}
+
+fn to_message(key: u64, report: LimitReport) -> LimitMessage {
+    let (is_needed, is_proved, time) = match report {
+        LimitReport::Delay(delay) => (false, false, delay),
+        LimitReport::Need(need) => (true, need.is_proved, need.patience),
+    };
+    LimitMessage {
+        key,
+        is_needed,
+        is_proved,
+        micros: time.as_micros().try_into().unwrap_or(u32::MAX),
+    }
+}
+
+fn to_report(message: LimitMessage) -> LimitReport {
+    let time = Duration::from_micros(message.micros.into());
+    if message.is_needed {
+        LimitReport::Need(LimitNeed {
+            is_proved: message.is_proved,
+            patience: time,
+        })
+    } else {
+        LimitReport::Delay(time)
+    }
 }

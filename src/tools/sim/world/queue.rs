@@ -126,10 +126,11 @@ impl World<'_> {
         }
     }
 
-    /// Lets each node tell the others whether it needs the adaptive limit, as in a cluster.
+    /// Passes the reports of the adaptive limit between the nodes, as in a cluster.
     pub(super) fn report_limits(&self) {
         let now_micros = self.micros();
-        let limits = self.balancers.iter().map(|one| one.group().auto_limit());
+        let groups = self.balancers.iter().map(|balancer| balancer.group());
+        let limits = groups.filter_map(|group| group.has_auto_limit().then(|| group.auto_limit()));
         for (sender, limit) in limits.clone().enumerate() {
             let Some(report) = limit.report(now_micros) else {
                 continue;

@@ -11,9 +11,11 @@ use std::time::Duration;
 use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
+use super::CappableClasses;
+use super::class_times::{ClassTimes, FAR_SLOWER};
 use super::detector::Evidence;
+use super::peers::LimitNeed;
 use super::window::{PendingRequest, Window};
-use super::{CappableClasses, LimitReport};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
@@ -35,23 +37,12 @@ const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
 /// refute it.
 const VERDICT_LENGTH: usize = 3;
 
-/// For this long after a response that was as quick as usual, a delay may be the queue of other
-/// nodes. If it lasts longer, the backends have become slower.
-const FOREIGN_QUEUE_MAX: Duration = Duration::from_secs(20);
-
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// For how long a class counts as having a way past the queue. If that is wrong, long polls can
 /// fill the windows meanwhile.
 const BYPASS_MEMORY: Duration = Duration::from_secs(30);
-
-/// For how long a class stays costly after a far quicker one was late. Its cap cures that class,
-/// and must not end at once for that reason.
-const COSTLY_MEMORY: Duration = Duration::from_secs(15);
-
-/// A class is far slower than another if its requests take this many times as long.
-const FAR_SLOWER: u32 = 3;
 
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
@@ -92,27 +83,6 @@ struct Proof {
     sent: Option<Duration>,
 }
 
-/// The response times of a class without a queue, as far as they are known.
-#[derive(Clone, Copy)]
-struct ClassTimes {
-    /// Before the limit.
-    usual: Option<Duration>,
-    /// Lately.
-    base: Option<Duration>,
-    /// True if a response was prompt under the limit, since the class was last all late.
-    has_recovered: bool,
-    /// Until when it may have a cap for the sake of a quicker class.
-    costly_end: Duration,
-    /// When a response last took about the usual time, or the queue was proved.
-    unqueued: Duration,
-}
-
-impl ClassTimes {
-    fn expected(self) -> Option<Duration> {
-        self.usual.max(self.base)
-    }
-}
-
 /// A request that was sent under the limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentRequest {
@@ -128,6 +98,7 @@ pub(super) enum Conclusion {
     /// The backends were slow without a queue, or did not show in time that they had one.
     Refuted,
     Recovered,
+    TurnedOff,
 }
 
 impl ActiveLimit {
@@ -154,13 +125,7 @@ impl ActiveLimit {
             classes: evidence.bypassing.union(slow),
             late: ClassSet::default(),
             bypassing: (evidence.bypassing, now + BYPASS_MEMORY),
-            times: usual.map(|usual| ClassTimes {
-                usual,
-                base: usual,
-                has_recovered: false,
-                costly_end: Duration::ZERO,
-                unqueued: now,
-            }),
+            times: usual.map(|usual| ClassTimes::new(usual, now)),
             windows: BTreeMap::new(),
             others: None,
             // So the requests of an earlier limit have lower numbers.
@@ -198,14 +163,14 @@ impl ActiveLimit {
 
     /// Returns what the other nodes must know. It never repeats their own reports, with which the
     /// nodes could keep each other limited for good.
-    pub(super) fn report(&self, now: Duration) -> Option<LimitReport> {
+    pub(super) fn need(&self, now: Duration) -> Option<LimitNeed> {
         let is_own = match self.phase {
             LimitPhase::Draining => !self.evidence.is_from_peer,
             LimitPhase::Limiting => true,
             LimitPhase::Behind | LimitPhase::Testing => false,
         };
         let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
-        (is_own && now < self.deadline).then_some(LimitReport {
+        (is_own && now < self.deadline).then_some(LimitNeed {
             is_proved: self.is_proved() && is_quick,
             patience: self.evidence.patience,
         })
@@ -225,38 +190,50 @@ impl ActiveLimit {
         }
     }
 
-    /// Returns the classes that may be what keeps the workers busy, once the queue is proved.
+    /// Returns the classes that may be what keeps the workers busy. Before the proof, caps are
+    /// needed only in a cluster, where one slow request from each node can prevent the drain.
     pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
-        let quickest = self
-            .late
+        let ranked = ClassSet::ALL
             .iter()
-            .filter_map(|class| self.times[class.index()].base)
-            .min();
-        for times in &mut self.times {
-            if times
-                .base
-                .zip(quickest)
-                .is_some_and(|(own, quickest)| own > FAR_SLOWER * quickest)
-            {
-                times.costly_end = now + COSTLY_MEMORY;
+            .filter_map(|class| Some((class, self.times(class).rank()?)));
+        let quickest = ranked.min_by(|one, other| one.1.total_cmp(&other.1));
+        let quickest = quickest.map(|(class, _)| class);
+        let others = || self.classes.iter().filter(|class| Some(*class) != quickest);
+        let slower = others()
+            .filter(|class| self.times(*class).rank().is_some())
+            .collect();
+        if !self.is_proved() {
+            let is_delayed = self.is_shared && self.phase == LimitPhase::Draining;
+            return is_delayed.then_some(CappableClasses {
+                slower,
+                is_delayed,
+                ..CappableClasses::default()
+            });
+        }
+        let others: ClassSet = others().collect();
+        let late = self.late.iter();
+        if let Some(base) = late.filter_map(|class| self.times(class).base()).min() {
+            for times in &mut self.times {
+                times.note_late_class(base, now);
             }
         }
-        let is_costly = |class: &UrlClass| now < self.times[class.index()].costly_end;
-        let costly: ClassSet = self.classes.iter().filter(is_costly).collect();
+        let is_costly = |class: &UrlClass| self.times(*class).is_costly(now);
+        let costly: ClassSet = others.iter().filter(is_costly).collect();
         let is_work = |class: &UrlClass| {
-            let base = self.times[class.index()].base;
+            let base = self.times(*class).base();
             base.is_some_and(|base| base < AbandonedWork::HELD_MAX)
         };
         let cappable = CappableClasses {
             late: self.late,
             costly,
             working: costly.iter().filter(is_work).collect(),
+            slower,
             is_delayed: self.is_delayed(costly, now),
         };
         if cappable.is_delayed {
             self.note_waiting(true, now);
         }
-        self.is_proved().then_some(cappable)
+        Some(cappable)
     }
 
     /// Returns the sum of the windows of these backends.
@@ -288,8 +265,7 @@ impl ActiveLimit {
     pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
         let known = self.bypassing(now);
         // Once for each recovery, because a class that hangs stays late.
-        let has_recovered = &mut self.times[class.index()].has_recovered;
-        if !known.contains(class) && std::mem::take(has_recovered) {
+        if !known.contains(class) && self.times[class.index()].take_recovery() {
             self.bypassing = (known.union(others), now + BYPASS_MEMORY);
         }
     }
@@ -343,11 +319,11 @@ impl ActiveLimit {
             return None;
         }
         let is_proved = self.is_proved();
-        let times = self.times[class.index()];
+        let times = *self.times(class);
         let is_slow = |time: Duration| time.as_millis() >= POLL_MILLIS_MIN.into();
         // If the queue has shown in a slow class, such requests are the work itself.
         let may_be_poll = times.expected().is_some_and(is_slow) && !is_slow(self.evidence.usual);
-        let time = match times.base {
+        let time = match times.base() {
             Some(base) if !may_be_poll => base,
             _ => self.evidence.usual,
         };
@@ -400,7 +376,7 @@ impl ActiveLimit {
         {
             return self.withdraw(request, now);
         }
-        let usual = self.times[request.class.index()].usual;
+        let usual = self.times(request.class).usual();
         let is_prompt = usual.is_some_and(|usual| took <= late_after(usual));
         if !self.is_proved() {
             if !self.has_response() {
@@ -426,11 +402,8 @@ impl ActiveLimit {
             self.count_quick(now.saturating_sub(took), now);
         }
         self.end_check(request, now);
-        if usual.is_some_and(|usual| took <= usual * 3 / 2) {
-            self.times[request.class.index()].unqueued = now;
-        }
+        self.times[request.class.index()].record_response(took, is_prompt, now);
         if is_prompt {
-            self.times[request.class.index()].has_recovered = true;
             self.late = self.late.without(request.class);
         }
         self.adjust(request, took, now);
@@ -478,12 +451,17 @@ impl ActiveLimit {
 
     /// Takes note of the latest report of another node. One that has the proof fills the backends
     /// again, so this node could no longer get its own.
-    pub(super) fn follow(&mut self, report: Option<LimitReport>, now: Duration) {
-        self.is_shared = report.is_some();
-        let has_proof = report.is_some_and(|report| report.is_proved);
+    pub(super) fn follow(&mut self, need: Option<LimitNeed>, now: Duration) {
+        self.is_shared = need.is_some();
+        let has_proof = need.is_some_and(|need| need.is_proved);
         if has_proof && self.phase == LimitPhase::Draining {
             self.begin_limiting(now);
         }
+    }
+
+    /// Reports whether another node needs the limit too.
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared
     }
 
     pub(super) fn cancel(&mut self) {
@@ -506,20 +484,22 @@ impl ActiveLimit {
         self.phase == LimitPhase::Limiting
     }
 
+    fn times(&self, class: UrlClass) -> &ClassTimes {
+        &self.times[class.index()]
+    }
+
     /// Reports whether a response would acknowledge the requests in a window long before they end.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
-        let expected = self.times[class.index()].expected();
+        let expected = self.times(class).expected();
         let both = self.windows.get(&backend).zip(expected);
         self.is_proved()
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
-    /// Reports whether quick requests seem to wait behind those of other nodes. Even a tolerable
-    /// delay counts once it has lasted a while, because only its end shows that it was a queue.
+    /// Reports whether quick requests seem to wait behind those of other nodes.
     fn is_delayed(&self, costly: ClassSet, now: Duration) -> bool {
         let is_lasting = |class: &UrlClass| {
-            self.quick_time(*class).is_some()
-                && !self.blames_other_nodes(*class, now + FOREIGN_QUEUE_MAX / 2)
+            self.quick_time(*class).is_some() && self.times(*class).has_lasting_delay(now)
         };
         self.slow_checks(now)
             .chain(self.late.iter().filter(is_lasting))
@@ -528,8 +508,7 @@ impl ActiveLimit {
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
     fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
-        let end = self.times[class.index()].unqueued + FOREIGN_QUEUE_MAX;
-        self.is_shared && self.is_proved() && now < end
+        self.is_shared && self.is_proved() && self.times(class).may_have_foreign_queue(now)
     }
 
     fn has_response(&self) -> bool {
@@ -605,7 +584,7 @@ impl ActiveLimit {
         self.phase = LimitPhase::Limiting;
         self.deadline = now + IDLE_MAX;
         for times in &mut self.times {
-            times.unqueued = now;
+            times.restart_delay(now);
         }
     }
 
@@ -619,21 +598,14 @@ impl ActiveLimit {
         let Some(acknowledgement) = window.acknowledge(request.number) else {
             return;
         };
+        // The backends are slower only if no smaller window could make responses quicker.
+        let may_rise = window.size(true) == 1 && !may_be_foreign;
         let times = &mut self.times[request.class.index()];
-        let base = times.base.get_or_insert(took);
-        if request.met_no_queue {
-            let mean = (*base + took) / 2;
-            // It exceeds the usual time only if no smaller window could make responses quicker.
-            *base = if window.size(true) == 1 && !may_be_foreign {
-                mean
-            } else {
-                mean.min(times.usual.unwrap_or_default().max(*base))
-            };
-        }
+        let base = times.update_base(took, request.met_no_queue, may_rise);
         if !is_proved {
             return;
         }
-        let lateness = took.div_duration_f32(self.evidence.time_max(*base, window.size(true)));
+        let lateness = took.div_duration_f32(self.evidence.time_max(base, window.size(true)));
         if lateness > 1.0 {
             window.decrease(lateness, request.number, self.newest);
         } else {
@@ -644,10 +616,13 @@ impl ActiveLimit {
     /// Returns the time within which a response shows that the delay has gone. `None` if the delay
     /// is too small to show in the response times of this class.
     fn quick_time(&self, class: UrlClass) -> Option<Duration> {
-        let ClassTimes { usual, base, .. } = self.times[class.index()];
-        let (usual, delay) = (usual?, self.evidence.delay);
+        let times = self.times(class);
+        let (usual, delay) = (times.usual()?, self.evidence.delay);
         let mut time = 2 * usual + delay / 4;
-        if let Some(base) = base.filter(|_| self.is_proved() && self.is_shared) {
+        if self.is_proved()
+            && self.is_shared
+            && let Some(base) = times.base()
+        {
             // The other nodes must be held to a delay that clients tolerate.
             time = time.min(self.evidence.time_max(base, 1));
         }

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::ResponseWait;
 use super::active::DRAIN_MAX;
-use super::{LimitReport, ResponseWait};
+use super::peers::LimitNeed;
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
 
@@ -51,6 +52,8 @@ pub(super) struct Detector {
     lost: Vec<LostClient>,
     /// The first clients that were seen at all.
     seen: Vec<ClientMark>,
+    /// The delay of the latest response, until it is reported to the other nodes.
+    unreported: Option<Duration>,
 }
 
 /// The requests of a class since its last prompt response.
@@ -119,10 +122,35 @@ impl Detector {
         }
         self.lost_share += (f32::from(!sample.has_response) - self.lost_share) / 32.0;
         match (self.extend_streak(sample, now), sample.has_response) {
-            (Some(delay), true) => self.add_response(sample.class, delay, now),
+            (Some(delay), true) => {
+                if self
+                    .streaks
+                    .get(&sample.class)
+                    .is_some_and(Streak::is_unusual)
+                {
+                    self.unreported = Some(delay);
+                }
+                self.add_response(sample.class, delay, now);
+            }
             (Some(_), false) => self.add_lost(sample, now),
             (None, true) => self.end_streak(sample.class),
             (None, false) => {}
+        }
+    }
+
+    /// Returns a delay that the other nodes have not got yet.
+    pub(super) fn take_delay(&mut self) -> Option<Duration> {
+        self.unreported.take()
+    }
+
+    /// Counts the delay of another node like a response, if requests are late here too, and this
+    /// node has too few responses of its own.
+    pub(super) fn record_peer_delay(&mut self, delay: Duration, now: Duration) {
+        let late = self.streaks.iter().filter(|(_, one)| one.is_unusual());
+        if let Some((&class, streak)) = late.max_by_key(|(_, streak)| streak.length)
+            && now > streak.responded + BLOCK_TIME
+        {
+            self.add_response(class, delay, now);
         }
     }
 
@@ -217,13 +245,13 @@ impl Detector {
     }
 
     /// Returns the evidence that `class` waits in the queue that another node has found.
-    pub(super) fn confirm(&self, report: LimitReport, class: UrlClass) -> Option<Evidence> {
+    pub(super) fn confirm(&self, need: LimitNeed, class: UrlClass) -> Option<Evidence> {
         let streak = self.streaks.get(&class)?;
-        (streak.was_reliable && streak.length > 1 || streak.is_long()).then(|| Evidence {
+        (streak.is_unusual() || streak.is_long()).then(|| Evidence {
             class,
             usual: streak.usual,
-            delay: streak.delay.max(report.patience),
-            patience: report.patience,
+            delay: streak.delay.max(need.patience),
+            patience: need.patience,
             work: streak.usual,
             bypassing: self.bypassing(streak),
             has_grown: true,
@@ -354,6 +382,11 @@ impl Detector {
 }
 
 impl Streak {
+    /// Reports whether it is more than chance: a reliable class was late twice in a row.
+    fn is_unusual(&self) -> bool {
+        self.was_reliable && self.length > 1
+    }
+
     fn is_long(&self) -> bool {
         self.length >= BLOCK_LENGTH && self.updated >= self.began + BLOCK_TIME
     }

@@ -10,6 +10,7 @@
 //! exceed a window by one each.
 
 mod active;
+mod class_times;
 mod detector;
 mod peers;
 mod state;
@@ -30,7 +31,7 @@ use weir_state::LimitPhase;
 
 use self::active::{ActiveLimit, Conclusion, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
-pub use self::peers::LimitReport;
+pub use self::peers::{LimitNeed, LimitReport};
 use self::state::LimitState;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
@@ -76,13 +77,15 @@ pub struct LimitStatus {
 }
 
 /// The URL classes that may get a cap in the queue under the limit.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct CappableClasses {
     pub(super) late: ClassSet,
     /// Those that usually take far longer than a late one.
     pub(super) costly: ClassSet,
     /// The costly ones that respond too soon to be long polls.
     pub(super) working: ClassSet,
+    /// Those that have responded under the limit, except the quickest.
+    pub(super) slower: ClassSet,
     /// True if requests wait in the backends behind those of other nodes.
     pub(super) is_delayed: bool,
 }
@@ -137,7 +140,7 @@ impl AutoLimit {
     pub fn status(&self, group: &Group, now_micros: u64) -> Option<LimitStatus> {
         self.change(now_micros, |state| {
             // After the key is removed, a limit has no effect until its deadline ends it.
-            let active = if has_auto_limit(group) {
+            let active = if group.has_auto_limit() {
                 state.active()
             } else {
                 None
@@ -163,7 +166,7 @@ impl AutoLimit {
     /// Continues the limit of a previous process, which had this `size` for all backends.
     /// Most URLs get the same classes again, and the others join when they are late.
     pub fn resume(&self, group: &Group, size: u32, usual: Duration, classes: u64, now_micros: u64) {
-        if !has_auto_limit(group) {
+        if !group.has_auto_limit() {
             return;
         }
         // With this patience, requests may wait inside a backend for about their usual time.
@@ -185,34 +188,34 @@ impl AutoLimit {
         });
     }
 
-    /// Returns what the other nodes of a cluster must be told once a second, if anything.
+    /// Returns the report of this second for the other nodes of a cluster, if there is one.
     #[must_use]
     pub fn report(&self, now_micros: u64) -> Option<LimitReport> {
-        if self.limited_classes().is_empty() {
+        if self.limited_classes().is_empty() && self.watched.load(Relaxed) == 0 {
             return None;
         }
-        self.change(now_micros, |state| state.active()?.report(state.now()))
+        self.change(now_micros, LimitState::report)
     }
 
-    /// Records the report of another node. While it counts, two late requests start the limit here,
-    /// and a proved limit stays in force.
+    /// Records the report of another node. While that needs the limit, two late requests start it
+    /// here, and a proved one stays in force.
     pub fn receive(&self, report: LimitReport, now_micros: u64) {
         self.change(now_micros, |state| state.receive(report));
     }
 
     /// Ends the limit if `group` no longer has the key, so that its caps hold no request back.
     pub(super) fn end_if_turned_off(&self, group: &Group) {
-        if !self.limited_classes().is_empty() && !has_auto_limit(group) {
+        if !self.limited_classes().is_empty() && !group.has_auto_limit() {
             let now = self.state.lock().now();
             self.change(now.as_micros() as u64, |state| {
-                state.deactivate(Conclusion::Recovered);
+                state.deactivate(Conclusion::TurnedOff);
             });
             self.queue.open();
         }
     }
 
-    /// Lets time pass while requests wait: probes become due, and deadlines pass. If a proved
-    /// limit is in force, returns the classes that may get a cap.
+    /// Lets time pass while requests wait: probes become due, and deadlines pass. Returns the
+    /// classes that may get a cap, if the limit uses caps now.
     pub(super) fn run_timers(&self, now_micros: u64) -> Option<CappableClasses> {
         if self.limited_classes().is_empty() {
             return None;
@@ -225,12 +228,13 @@ impl AutoLimit {
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
+            // A capped client that leaves early waits only briefly, however much it sends. One that
+            // spreads its requests over many nodes may not wait at all.
+            if self.queue.has_caps() && (is_awaited || active.is_shared()) {
+                active.prolong(now);
+            }
             if is_awaited {
                 active.note_waiting(is_congested, now);
-                // A capped client that leaves early waits only briefly, however much it sends.
-                if self.queue.has_caps() {
-                    active.prolong(now);
-                }
                 // A quick request may be admitted to a window that has no room for others.
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
@@ -355,7 +359,7 @@ impl AutoLimit {
             if !state.record(sample) {
                 self.calm_micros.store(now_micros, Relaxed);
             }
-            if has_auto_limit(group) {
+            if group.has_auto_limit() {
                 state.act(sample, group);
             }
         });
@@ -372,7 +376,7 @@ impl AutoLimit {
     ) -> Option<AbandonedWait> {
         // A class whose clients leave early is never late, but may be what fills the backends.
         let watched = ClassSet::from_bits(self.watched.load(Relaxed));
-        let is_suspect = !watched.is_empty() && has_auto_limit(group);
+        let is_suspect = !watched.is_empty() && group.has_auto_limit();
         if !is_suspect && !watched.contains(profile.class) {
             return None;
         }
@@ -386,7 +390,7 @@ impl AutoLimit {
             limit: Arc::clone(self),
             sample,
             // Under a fixed limit, others may need its connection.
-            is_patient: has_auto_limit(group) && !group.queue().fairness.is_limited(),
+            is_patient: group.has_auto_limit() && !group.queue().fairness.is_limited(),
         })
     }
 
@@ -530,16 +534,18 @@ fn has_affinity(group: &Group) -> bool {
     group.sessions().are_kept() || group.needs_key() || group.is_failover()
 }
 
-fn has_auto_limit(group: &Group) -> bool {
-    group.config().requests_max == Some(RequestsMax::Auto)
-}
-
 impl Group {
+    /// Reports whether it has `requests_max = "auto"`.
+    #[must_use]
+    pub fn has_auto_limit(&self) -> bool {
+        self.config().requests_max == Some(RequestsMax::Auto)
+    }
+
     /// Returns the classes to which the adaptive limit applies now.
     #[inline]
     pub(crate) fn throttled_classes(&self) -> ClassSet {
         let classes = self.auto_limit().limited_classes();
-        if unlikely(!classes.is_empty()) && has_auto_limit(self) {
+        if unlikely(!classes.is_empty()) && self.has_auto_limit() {
             classes
         } else {
             ClassSet::default()

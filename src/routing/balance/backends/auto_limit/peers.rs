@@ -13,9 +13,18 @@ use super::active::DRAIN_MAX;
 /// Nodes report once a second, so two reports in a row may be lost.
 const VALID_FOR: Duration = Duration::from_millis(3500);
 
-/// A node's report that it needs the limit of a group, by its own evidence.
+/// What a node reports to the others about a group, once a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LimitReport {
+pub enum LimitReport {
+    /// Its latest response was late by this much. Each of many nodes gets too few responses to see
+    /// in time that the delay grows.
+    Delay(Duration),
+    Need(LimitNeed),
+}
+
+/// A node needs the limit of a group, by its own evidence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LimitNeed {
     /// True if the limit has made its responses quick, and they still are.
     pub is_proved: bool,
     /// How long its clients waited before they gave up.
@@ -24,28 +33,39 @@ pub struct LimitReport {
 
 #[derive(Default)]
 pub(super) struct PeerLimits {
-    /// The latest report, and until when it counts.
-    latest: Option<(LimitReport, Duration)>,
+    /// The patience in the latest need, and until when that need counts.
+    latest: Option<(Duration, Duration)>,
+    /// Until when the latest proof counts.
+    proof_end: Duration,
     /// Until when only a proof counts.
     doubt_end: Duration,
 }
 
 impl PeerLimits {
-    pub(super) fn receive(&mut self, report: LimitReport, now: Duration) {
-        if report.is_proved || now >= self.doubt_end {
-            self.latest = Some((report, now + VALID_FOR));
+    pub(super) fn receive(&mut self, need: LimitNeed, now: Duration) {
+        if need.is_proved {
+            self.proof_end = now + VALID_FOR;
+        }
+        if need.is_proved || now >= self.doubt_end {
+            self.latest = Some((need.patience, now + VALID_FOR));
         }
     }
 
-    pub(super) fn latest(&self, now: Duration) -> Option<LimitReport> {
-        let (report, end) = self.latest?;
-        (now < end).then_some(report)
+    /// Returns the need of the other nodes. It is proved if one of them has the proof.
+    pub(super) fn need(&self, now: Duration) -> Option<LimitNeed> {
+        let (patience, end) = self.latest?;
+        (now < end).then_some(LimitNeed {
+            is_proved: now < self.proof_end,
+            patience,
+        })
     }
 
     /// Records that this node has refuted the limit. The others may take longer for that, and must
     /// not start it again meanwhile.
     pub(super) fn note_refutation(&mut self, now: Duration) {
-        self.latest = None;
-        self.doubt_end = now + DRAIN_MAX;
+        *self = PeerLimits {
+            doubt_end: now + DRAIN_MAX,
+            ..PeerLimits::default()
+        };
     }
 }

@@ -51,8 +51,22 @@ impl LimitState {
         self.active = Some(Box::new(active));
     }
 
+    pub(super) fn report(&mut self) -> Option<LimitReport> {
+        let delays = self.detectors.values_mut().filter_map(Detector::take_delay);
+        let delay = delays.max().map(LimitReport::Delay);
+        let need = self.active().and_then(|active| active.need(self.now));
+        need.map(LimitReport::Need).or(delay)
+    }
+
     pub(super) fn receive(&mut self, report: LimitReport) {
-        self.peers.receive(report, self.now);
+        match report {
+            LimitReport::Need(need) => self.peers.receive(need, self.now),
+            LimitReport::Delay(delay) => {
+                for detector in self.detectors.values_mut() {
+                    detector.record_peer_delay(delay, self.now);
+                }
+            }
+        }
     }
 
     /// Returns the classes whose prompt responses must be recorded.
@@ -106,7 +120,7 @@ impl LimitState {
         }
         self.now = self.now.max(now);
         if let Some(active) = &mut self.active {
-            active.follow(self.peers.latest(self.now), self.now);
+            active.follow(self.peers.need(self.now), self.now);
         }
         let Some(conclusion) = self.active().and_then(|active| active.conclusion(self.now)) else {
             return false;
@@ -165,8 +179,7 @@ impl LimitState {
             return;
         };
         let own = detector.evidence();
-        let report = self.peers.latest(self.now);
-        let confirmed = || detector.confirm(report?, sample.class);
+        let confirmed = || detector.confirm(self.peers.need(self.now)?, sample.class);
         let Some(evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {
             return;
         };
@@ -216,6 +229,7 @@ impl LimitState {
             let reason = match conclusion {
                 Conclusion::Refuted => "has not become quicker with few requests",
                 Conclusion::Recovered => "no longer holds requests back",
+                Conclusion::TurnedOff => "no longer has requests_max = \"auto\"",
             };
             tracing::info!("group {name} {reason}: the adaptive limit has ended");
         }

@@ -130,7 +130,7 @@ fn delay_is_put_down_to_other_nodes_for_twenty_seconds() {
     for (is_shared, seconds) in [(false, 3), (true, 20)] {
         let mut active = begin(LimitPhase::Draining, None);
         let mut now = drain(&mut active, USUAL);
-        active.follow(active.report(now).filter(|_| is_shared), now);
+        active.follow(active.need(now).filter(|_| is_shared), now);
         for second in 0..seconds {
             assert_eq!(active.conclusion(now), None, "second {second}");
             let is_delayed = active.cappable(now).unwrap().is_delayed;
@@ -145,7 +145,7 @@ fn delay_is_put_down_to_other_nodes_for_twenty_seconds() {
 
 #[test]
 fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_need() {
-    let report = begin(LimitPhase::Draining, None).report(Duration::ZERO);
+    let report = begin(LimitPhase::Draining, None).need(Duration::ZERO);
     let mut detector = Detector::default();
     let confirmed = [1, 2].map(|client| {
         detector.record(&response(client, millis(900)), Duration::ZERO);
@@ -157,12 +157,12 @@ fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_ne
     let evidence = confirmed[1].unwrap();
     let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
     active.add_late_classes(detector.late_classes(1));
-    assert_eq!(active.report(Duration::ZERO), None);
+    assert_eq!(active.need(Duration::ZERO), None);
     assert!(!active.has_room(FIRST, reports(), Duration::ZERO));
     let now = drain(&mut active, USUAL);
     assert!(active.has_room(FIRST, reports(), now));
-    assert!(active.report(now).unwrap().is_proved);
-    assert_eq!(active.report(now + IDLE_MAX), None);
+    assert!(active.need(now).unwrap().is_proved);
+    assert_eq!(active.need(now + IDLE_MAX), None);
 }
 
 #[test]

@@ -158,7 +158,7 @@ impl GroupHistory {
             };
             class.end_sample(now, result);
         }
-        class.observe_time(micros, now);
+        class.observe_time(micros, false, now);
     }
 
     pub(crate) fn note_abandoned_login(&self, class: UrlClass, now_micros: u64) {

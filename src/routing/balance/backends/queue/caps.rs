@@ -34,6 +34,22 @@ const ADAPTIVE_SPEEDUP: u64 = 4;
 /// The lowest cap: a request in flight for this share of the time.
 const CAP_MIN: f32 = 1.0 / 16.0;
 
+/// A delay divides a cap of one by this, because many nodes may have many times too much in flight.
+const BACK_OFF: f32 = 4.0;
+
+/// The longest pause, in reviews. The time of a request in the queue of a backend counts too.
+const PAUSE_MAX: f32 = 40.0;
+
+/// Requests that take this many reviews longer than those of the quickest URL may be long polls.
+const POLL_REVIEWS: f32 = 20.0;
+
+/// A delay pauses the slowest URL class, and those that take this share of its time.
+const SLOWEST_SHARE: f32 = 0.6;
+
+/// Under the adaptive limit, a cap rises more slowly if its requests take over this many reviews,
+/// because too many of them show only when they have filled the workers.
+const LONG_REVIEWS: f32 = 4.0;
+
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
@@ -41,6 +57,8 @@ pub(crate) struct Scarcity {
     pub(super) exempt: ClassSet,
     /// The classes that are known to take far longer than others, even if a backlog hides it.
     pub(super) costly: ClassSet,
+    /// The classes that may get pauses, because the adaptive limit has seen a quicker one.
+    pub(super) slower: ClassSet,
     /// Requests at backends that get no traffic. They may hang, but take no place from others.
     pub(super) stranded: u32,
     /// True if most backends have room, so that a session only waits for its own.
@@ -135,23 +153,30 @@ impl Caps {
         scarcity: Scarcity,
         now_micros: u64,
     ) {
-        for class in scarcity.exempt.iter() {
-            self.by_key.remove(&class.into());
-        }
+        self.by_key.retain(|key, cap| {
+            let may_pause = key.is_in(scarcity.slower);
+            if key.is_in(scarcity.exempt) {
+                may_pause && scarcity.is_delayed
+            } else {
+                key.is_client() || may_pause || !cap.has_pauses()
+            }
+        });
         let interval = now_micros.abs_diff(self.reviewed_micros);
         if interval < REVIEW_MICROS {
             return;
         }
         self.reviewed_micros = now_micros;
         let stranded = scarcity.stranded;
-        self.by_key
-            .retain(|key, cap| cap.relax(loads.usage(*key), scarcity, now_micros));
+        self.by_key.retain(|key, cap| {
+            let duration = self.costs.get(key).map_or(0.0, |cost| cost.duration());
+            cap.relax(loads.usage(*key), duration, scarcity, now_micros)
+        });
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
             self.costs.clear();
         } else {
-            self.add_costs(loads);
+            self.add_costs(loads, scarcity);
         }
         let client = Heaviest::find(KeyIndex::clients(), loads, stranded);
         let classes = ClassSet::ALL
@@ -175,7 +200,7 @@ impl Caps {
             self.tighten(key, loads.get(key), waits.for_url);
         }
         if scarcity.is_delayed {
-            self.relieve_backends(loads, scarcity.exempt);
+            self.relieve_backends(scarcity);
         }
         // Others have waited for a restart, or backends have joined since.
         if !scarcity.is_local {
@@ -184,12 +209,14 @@ impl Caps {
         }
     }
 
-    fn add_costs(&mut self, loads: &KeyLoads) {
-        let classes = ClassSet::ALL.iter().map(KeyIndex::from);
-        for key in KeyIndex::clients().chain(classes) {
-            if loads.get(key) > 0 || !key.is_client() {
-                self.costs.entry(key).or_default();
-            }
+    fn add_costs(&mut self, loads: &KeyLoads, scarcity: Scarcity) {
+        let mut keys: Vec<_> = ClassSet::ALL.iter().map(KeyIndex::from).collect();
+        // Only the adaptive limit compares the costs of clients.
+        if scarcity.places == 0 {
+            keys.extend(KeyIndex::clients().filter(|key| loads.get(*key) > 0));
+        }
+        for key in keys {
+            self.costs.entry(key).or_default();
         }
         self.costs.retain(|key, cost| {
             cost.add(loads.usage(*key));
@@ -199,28 +226,34 @@ impl Caps {
 
     /// Lowers the caps of the likely causes of a delay in the backends. Their requests in flight
     /// would not tell, because all requests are long meanwhile.
-    fn relieve_backends(&mut self, loads: &KeyLoads, exempt: ClassSet) {
-        let client = self.costly_client();
-        let quickest = self
-            .costs
-            .iter()
-            .filter(|(key, cost)| !key.is_client() && cost.begun > 1.0)
-            .fold(f32::MAX, |least, (_, cost)| least.min(cost.duration()));
-        for (&key, cost) in &self.costs {
-            let is_cause = if key.is_client() {
-                client == Some(key)
-            } else {
-                !key.is_in(exempt) && cost.in_flight > 1.0 && cost.duration() / 1.5 > quickest
-            };
-            // A pause makes its cause look harmless.
-            if is_cause || self.by_key.get(&key).is_some_and(|cap| cap.excess > 0.0) {
-                let cap = self.by_key.entry(key).or_insert(Cap {
-                    in_flight_max: loads.get(key).max(1) as f32,
-                    ..Cap::default()
-                });
-                cap.back_off(self.reviewed_micros);
-            }
+    fn relieve_backends(&mut self, scarcity: Scarcity) {
+        let mut causes = self.costly_urls(scarcity);
+        causes.extend(self.costly_client());
+        // A pause makes its cause look harmless.
+        let paused = self.by_key.iter().filter(|(_, cap)| cap.excess > 0.0);
+        causes.extend(paused.map(|(key, _)| *key));
+        for key in causes {
+            let cap = self.by_key.entry(key).or_insert(Cap {
+                in_flight_max: 1.0,
+                ..Cap::default()
+            });
+            cap.back_off(self.reviewed_micros);
         }
+    }
+
+    /// Returns the slowest URL classes that are in use. The quickest is never among them.
+    fn costly_urls(&self, scarcity: Scarcity) -> Vec<KeyIndex> {
+        let costs = self.costs.iter();
+        let in_use = costs.filter(|(key, cost)| !key.is_client() && cost.in_flight > 1.0);
+        let durations = in_use.map(|(key, cost)| (*key, cost.duration()));
+        let quickest = durations.clone().map(|(_, own)| own).reduce(f32::min);
+        let poll = quickest.unwrap_or_default() + POLL_REVIEWS;
+        let slower = durations.filter(|(key, own)| {
+            key.is_in(scarcity.slower) && (!key.is_in(scarcity.exempt) || *own < poll)
+        });
+        let slowest = slower.clone().map(|(_, own)| own).fold(0.0, f32::max);
+        let costly = slower.filter(|(_, own)| *own >= SLOWEST_SHARE * slowest);
+        costly.map(|(key, _)| key).collect()
     }
 
     /// Returns the client that has lately had twice as much in flight as any other, unless it only
@@ -298,7 +331,7 @@ impl Caps {
             ceiling: 1.0,
             ..Cap::default()
         });
-        if cap.in_flight_max >= 1.0 {
+        if !cap.has_pauses() {
             cap.in_flight_max = (held / 2).max(1) as f32;
         }
         cap.ceiling = cap.ceiling.max((held * 7 / 8) as f32);
@@ -323,21 +356,32 @@ impl KeyCost {
 }
 
 impl Cap {
-    /// Lowers the cap, unless the last decrease has yet to show an effect, and lets it rest.
+    fn has_pauses(&self) -> bool {
+        self.in_flight_max < 1.0
+    }
+
+    /// Lowers the cap below one, unless the last decrease has yet to show an effect, and lets it
+    /// rest.
     fn back_off(&mut self, now_micros: u64) {
         self.changed_micros = now_micros;
         self.rest_micros = self.rest_micros.max(REST_MICROS_MAX / 3);
         if !std::mem::replace(&mut self.is_untried, true) {
-            // With one request from each node, the backends may have many times too much.
-            let divisor = if self.in_flight_max < 2.0 { 4.0 } else { 2.0 };
-            self.ceiling = (self.in_flight_max * 7.0 / 8.0).max(CAP_MIN);
-            self.in_flight_max = (self.in_flight_max / divisor).max(CAP_MIN);
+            let share = self.in_flight_max.min(1.0);
+            self.ceiling = (share * 7.0 / 8.0).max(CAP_MIN);
+            self.in_flight_max = (share / BACK_OFF).max(CAP_MIN);
         }
     }
 
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
-    /// slower it rises. Returns false if it is no longer needed.
-    fn relax(&mut self, usage: IntervalLoad, scarcity: Scarcity, now_micros: u64) -> bool {
+    /// slower it rises. Their mean `duration` is in reviews. Returns false if it is no longer
+    /// needed.
+    fn relax(
+        &mut self,
+        usage: IntervalLoad,
+        duration: f32,
+        scarcity: Scarcity,
+        now_micros: u64,
+    ) -> bool {
         let speed = match scarcity.places {
             0 => ADAPTIVE_SPEEDUP,
             _ => 1,
@@ -351,9 +395,10 @@ impl Cap {
         }
         self.is_contested = false;
         self.is_untried &= usage.begun == 0;
-        let has_pauses = self.in_flight_max < 1.0;
+        let has_pauses = self.has_pauses();
         self.excess = if has_pauses {
-            (self.excess + usage.in_flight.min(1) as f32 - self.in_flight_max).max(0.0)
+            let excess = self.excess + usage.in_flight.min(1) as f32 - self.in_flight_max;
+            excess.clamp(0.0, PAUSE_MAX * self.in_flight_max)
         } else {
             0.0
         };
@@ -361,7 +406,8 @@ impl Cap {
         if !is_resting {
             // Between rare requests, it takes longer to notice that there are too many.
             let steps = if has_pauses { 128.0 } else { 64.0 };
-            self.in_flight_max += self.in_flight_max * speed as f32 / steps;
+            let speed = (speed as f32 / (duration / LONG_REVIEWS).max(1.0)).max(1.0);
+            self.in_flight_max += self.in_flight_max * speed / steps;
         } else if usage.begun <= usage.in_flight {
             self.in_flight_max = self.in_flight_max.min(self.ceiling);
         } else {

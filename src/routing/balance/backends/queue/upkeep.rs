@@ -37,7 +37,7 @@ struct ContendedGroup {
     queue: WaitQueue,
     limit: Arc<AutoLimit>,
     scarcity: Scarcity,
-    /// True if the adaptive limit was proved at the last review.
+    /// True if the adaptive limit used caps at the last review.
     is_limiting: bool,
     /// True if a request has had to wait since the last review, and has updated `scarcity`.
     is_current: bool,
@@ -134,6 +134,7 @@ impl ContendedGroup {
                 Some(Scarcity {
                     exempt: ClassSet::ALL.iter().filter(is_exempt).collect(),
                     costly: cappable.costly,
+                    slower: cappable.slower,
                     is_delayed: cappable.is_delayed,
                     ..self.scarcity
                 })
@@ -146,8 +147,11 @@ impl ContendedGroup {
             }
             Some(_) | None => Some(self.scarcity),
         };
-        self.queue.review_caps(scarcity, now_micros);
-        self.queue.is_contended()
+        // The cause of a delay may never have to wait at this node.
+        if self.is_limiting || self.queue.is_contended() {
+            self.queue.review_caps(scarcity, now_micros);
+        }
+        self.is_limiting || self.queue.is_contended()
     }
 }
 

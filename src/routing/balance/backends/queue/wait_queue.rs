@@ -173,12 +173,10 @@ impl WaitQueue {
     }
 
     pub(super) fn review_caps(&self, scarcity: Option<Scarcity>, now_micros: u64) {
-        if self.is_contended() {
-            self.change(|scheduler| {
-                scheduler.review_caps(scarcity, now_micros);
-                self.0.has_caps.store(scheduler.has_caps(), Relaxed);
-            });
-        }
+        self.change(|scheduler| {
+            scheduler.review_caps(scarcity, now_micros);
+            self.0.has_caps.store(scheduler.has_caps(), Relaxed);
+        });
     }
 
     /// Returns whether new requests must wait, because others wait in this subqueue.

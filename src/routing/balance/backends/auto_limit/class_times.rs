@@ -1,0 +1,146 @@
+//! What the active limit knows about the response times of one URL class.
+
+use std::time::Duration;
+
+/// A delay may be the queue of other nodes until it has lasted for this long, and for this many
+/// responses. After that, the backends have become slower.
+const FOREIGN_QUEUE_MIN: Duration = Duration::from_secs(20);
+const FOREIGN_QUEUE_RESPONSES: u32 = 30;
+
+/// A node with little traffic waits this long for those responses.
+const FOREIGN_QUEUE_MAX: Duration = Duration::from_mins(1);
+
+/// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
+const LASTING_DELAY: Duration = Duration::from_secs(5);
+
+/// For how long a class stays costly after a far quicker one was late. Its cap cures that class,
+/// and must not end at once for that reason.
+const COSTLY_MEMORY: Duration = Duration::from_secs(15);
+
+/// A class that takes longer stays costly while the limit lasts. If its cap ended, the requests
+/// that have waited for it would block all workers for several times as long.
+const ALWAYS_COSTLY: Duration = Duration::from_secs(3);
+
+/// When classes are ranked, the time of a response counts double once it is this old.
+const RANK_DOUBLING: Duration = Duration::from_secs(16);
+
+/// A class is far slower than another if its requests take this many times as long.
+pub(super) const FAR_SLOWER: u32 = 3;
+
+#[derive(Clone, Copy)]
+pub(super) struct ClassTimes {
+    /// The time without a queue before the limit, and lately.
+    usual: Option<Duration>,
+    base: Option<Duration>,
+    /// True if a response was prompt under the limit, since the class was last all late.
+    has_recovered: bool,
+    /// Until when it may have a cap for the sake of a quicker class.
+    costly_end: Option<Duration>,
+    /// When a response last took about the usual time, or the queue was proved.
+    unqueued: Duration,
+    /// The number of responses since then.
+    queued: u32,
+    /// The binary logarithm of its quickest response, less the doublings until that arrived.
+    rank: Option<f64>,
+}
+
+impl ClassTimes {
+    pub(super) fn new(usual: Option<Duration>, now: Duration) -> ClassTimes {
+        ClassTimes {
+            usual,
+            base: usual,
+            has_recovered: false,
+            costly_end: None,
+            unqueued: now,
+            queued: 0,
+            rank: None,
+        }
+    }
+
+    pub(super) fn usual(self) -> Option<Duration> {
+        self.usual
+    }
+
+    pub(super) fn base(self) -> Option<Duration> {
+        self.base
+    }
+
+    pub(super) fn expected(self) -> Option<Duration> {
+        self.usual.max(self.base)
+    }
+
+    /// Returns a number that is lowest for the class whose responses have lately been the quickest.
+    /// Unlike the usual time, it shows that a URL has become slow. A queue delays all classes
+    /// alike, so it does not change their order.
+    pub(super) fn rank(self) -> Option<f64> {
+        self.rank
+    }
+
+    pub(super) fn record_response(&mut self, took: Duration, is_prompt: bool, now: Duration) {
+        let rank = took.as_secs_f64().log2() - now.div_duration_f64(RANK_DOUBLING);
+        self.rank = Some(self.rank.map_or(rank, |best| best.min(rank)));
+        self.has_recovered |= is_prompt;
+        if self.usual.is_some_and(|usual| took <= usual * 3 / 2) {
+            self.restart_delay(now);
+        } else {
+            self.queued = self.queued.saturating_add(1);
+        }
+    }
+
+    /// Returns the base time, after a response has updated it. Only a request that has met no queue
+    /// of this node changes it, and it exceeds the usual time only if it `may_rise`.
+    pub(super) fn update_base(
+        &mut self,
+        took: Duration,
+        met_no_queue: bool,
+        may_rise: bool,
+    ) -> Duration {
+        let base = self.base.get_or_insert(took);
+        if met_no_queue {
+            let mean = (*base + took) / 2;
+            *base = if may_rise {
+                mean
+            } else {
+                mean.min(self.usual.unwrap_or_default().max(*base))
+            };
+        }
+        *base
+    }
+
+    /// Returns true once after each recovery.
+    pub(super) fn take_recovery(&mut self) -> bool {
+        std::mem::take(&mut self.has_recovered)
+    }
+
+    /// Counts the length of a delay from now on.
+    pub(super) fn restart_delay(&mut self, now: Duration) {
+        self.unqueued = now;
+        self.queued = 0;
+    }
+
+    pub(super) fn has_lasting_delay(self, now: Duration) -> bool {
+        now >= self.unqueued + LASTING_DELAY
+    }
+
+    /// Reports whether the delay is still recent enough to be the queue of other nodes.
+    pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
+        let time = if self.queued < FOREIGN_QUEUE_RESPONSES {
+            FOREIGN_QUEUE_MAX
+        } else {
+            FOREIGN_QUEUE_MIN
+        };
+        now < self.unqueued + time
+    }
+
+    /// Records that a class with this base time is late, perhaps because of this one.
+    pub(super) fn note_late_class(&mut self, base: Duration, now: Duration) {
+        if self.base.is_some_and(|own| own > FAR_SLOWER * base) {
+            self.costly_end = Some(now + COSTLY_MEMORY);
+        }
+    }
+
+    pub(super) fn is_costly(self, now: Duration) -> bool {
+        self.costly_end
+            .is_some_and(|end| now < end || self.base > Some(ALWAYS_COSTLY))
+    }
+}
