@@ -30,6 +30,10 @@ const PROOF_TIME_MIN: Duration = Duration::from_secs(10);
 /// The limit ends when no request has waited for this long.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 
+/// It lasts this long after a delay by other nodes, because a client that spreads slow requests over
+/// many nodes may not have to wait at any.
+const DELAY_MEMORY: Duration = Duration::from_secs(25);
+
 /// A small window causes brief waits even without an overload, so they count only for this long.
 const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
 
@@ -43,6 +47,9 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// For how long a class counts as having a way past the queue. If that is wrong, long polls can
 /// fill the windows meanwhile.
 const BYPASS_MEMORY: Duration = Duration::from_secs(30);
+
+/// By this factor, the best time of a class is beyond what a changing queue explains.
+const CLEARLY_SLOWER: f64 = 2.0;
 
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
@@ -193,14 +200,10 @@ impl ActiveLimit {
     /// Returns the classes that may be what keeps the workers busy. Before the proof, caps are
     /// needed only in a cluster, where one slow request from each node can prevent the drain.
     pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
-        let ranked = ClassSet::ALL
-            .iter()
-            .filter_map(|class| Some((class, self.times(class).rank()?)));
-        let quickest = ranked.min_by(|one, other| one.1.total_cmp(&other.1));
-        let quickest = quickest.map(|(class, _)| class);
+        let quickest = self.quickest_class(now);
         let others = || self.classes.iter().filter(|class| Some(*class) != quickest);
         let slower = others()
-            .filter(|class| self.times(*class).rank().is_some())
+            .filter(|class| self.times(*class).best_seconds(now).is_some())
             .collect();
         if !self.is_proved() {
             let is_delayed = self.is_shared && self.phase == LimitPhase::Draining;
@@ -217,7 +220,7 @@ impl ActiveLimit {
                 times.note_late_class(base, now);
             }
         }
-        let is_costly = |class: &UrlClass| self.times(*class).is_costly(now);
+        let is_costly = |class: &UrlClass| self.times(*class).is_costly(self.is_shared, now);
         let costly: ClassSet = others.iter().filter(is_costly).collect();
         let is_work = |class: &UrlClass| {
             let base = self.times(*class).base();
@@ -228,10 +231,11 @@ impl ActiveLimit {
             costly,
             working: costly.iter().filter(is_work).collect(),
             slower,
-            is_delayed: self.is_delayed(costly, now),
+            is_delayed: self.is_delayed(now),
         };
         if cappable.is_delayed {
             self.note_waiting(true, now);
+            self.deadline = self.deadline.max(now + DELAY_MEMORY);
         }
         Some(cappable)
     }
@@ -484,6 +488,32 @@ impl ActiveLimit {
         self.phase == LimitPhase::Limiting
     }
 
+    /// Returns the class whose responses have lately been the quickest, if that is certain. A queue
+    /// blurs the difference. So if a late class is usually quicker, the difference must be clear,
+    /// and the queue short enough for clients.
+    fn quickest_class(&self, now: Duration) -> Option<UrlClass> {
+        let best = |class: UrlClass| self.times(class).best_seconds(now);
+        let all = self
+            .classes
+            .iter()
+            .filter_map(|class| Some((class, best(class)?)));
+        let (quickest, least) = all.min_by(|one, other| one.1.total_cmp(&other.1))?;
+        let usual = self.usual_or_max(quickest);
+        let mut rivals = self
+            .late
+            .iter()
+            .filter(|late| self.usual_or_max(*late) < usual);
+        let is_slower = |rival| best(rival).is_some_and(|own| own > CLEARLY_SLOWER * least);
+        let is_useful = least < self.evidence.patience.as_secs_f64();
+        rivals
+            .all(|rival| is_useful && is_slower(rival))
+            .then_some(quickest)
+    }
+
+    fn usual_or_max(&self, class: UrlClass) -> Duration {
+        self.times(class).usual().unwrap_or(Duration::MAX)
+    }
+
     fn times(&self, class: UrlClass) -> &ClassTimes {
         &self.times[class.index()]
     }
@@ -496,14 +526,21 @@ impl ActiveLimit {
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
-    /// Reports whether quick requests seem to wait behind those of other nodes.
-    fn is_delayed(&self, costly: ClassSet, now: Duration) -> bool {
-        let is_lasting = |class: &UrlClass| {
-            self.quick_time(*class).is_some() && self.times(*class).has_lasting_delay(now)
+    /// Reports whether requests seem to wait behind those of other nodes. Only the quickest class
+    /// can show that, because any other may have become slow by itself.
+    fn is_delayed(&self, now: Duration) -> bool {
+        if !self.is_shared {
+            return false;
+        }
+        let usually_quickest = || self.late.iter().min_by_key(|late| self.usual_or_max(*late));
+        let Some(class) = self.quickest_class(now).or_else(usually_quickest) else {
+            return false;
         };
-        self.slow_checks(now)
-            .chain(self.late.iter().filter(is_lasting))
-            .any(|class| !costly.contains(class) && self.blames_other_nodes(class, now))
+        let is_lasting = self.late.contains(class)
+            && self.quick_time(class).is_some()
+            && self.times(class).has_lasting_delay(now);
+        self.blames_other_nodes(class, now)
+            && (is_lasting || self.slow_checks(now).any(|slow| slow == class))
     }
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
@@ -591,6 +628,7 @@ impl ActiveLimit {
     /// Acknowledges a request, and resizes the window of its backend.
     fn adjust(&mut self, request: SentRequest, took: Duration, now: Duration) {
         let is_proved = self.is_proved();
+        let is_delayed = self.is_delayed(now);
         let may_be_foreign = self.blames_other_nodes(request.class, now);
         let Some(window) = self.windows.get_mut(&request.backend) else {
             return;
@@ -608,7 +646,7 @@ impl ActiveLimit {
         let lateness = took.div_duration_f32(self.evidence.time_max(base, window.size(true)));
         if lateness > 1.0 {
             window.decrease(lateness, request.number, self.newest);
-        } else {
+        } else if !is_delayed {
             window.increase(acknowledgement);
         }
     }

@@ -17,12 +17,13 @@ const LASTING_DELAY: Duration = Duration::from_secs(5);
 /// and must not end at once for that reason.
 const COSTLY_MEMORY: Duration = Duration::from_secs(15);
 
-/// A class that takes longer stays costly while the limit lasts. If its cap ended, the requests
-/// that have waited for it would block all workers for several times as long.
-const ALWAYS_COSTLY: Duration = Duration::from_secs(3);
+/// A class that takes longer stays costly. If its cap ended, enough of the waiting requests would
+/// be sent to block all workers several times over. In a cluster, each node would send them.
+const ALWAYS_COSTLY: Duration = Duration::from_secs(5);
+const ALWAYS_COSTLY_IN_CLUSTER: Duration = Duration::from_secs(3);
 
-/// When classes are ranked, the time of a response counts double once it is this old.
-const RANK_DOUBLING: Duration = Duration::from_secs(16);
+/// When classes are compared, the time of a response counts double once it is this old.
+const DOUBLING_AGE: Duration = Duration::from_secs(16);
 
 /// A class is far slower than another if its requests take this many times as long.
 pub(super) const FAR_SLOWER: u32 = 3;
@@ -40,8 +41,8 @@ pub(super) struct ClassTimes {
     unqueued: Duration,
     /// The number of responses since then.
     queued: u32,
-    /// The binary logarithm of its quickest response, less the doublings until that arrived.
-    rank: Option<f64>,
+    /// The time of the response that counts as the quickest, and when it arrived.
+    best: Option<(Duration, Duration)>,
 }
 
 impl ClassTimes {
@@ -53,7 +54,7 @@ impl ClassTimes {
             costly_end: None,
             unqueued: now,
             queued: 0,
-            rank: None,
+            best: None,
         }
     }
 
@@ -69,16 +70,23 @@ impl ClassTimes {
         self.usual.max(self.base)
     }
 
-    /// Returns a number that is lowest for the class whose responses have lately been the quickest.
-    /// Unlike the usual time, it shows that a URL has become slow. A queue delays all classes
-    /// alike, so it does not change their order.
-    pub(super) fn rank(self) -> Option<f64> {
-        self.rank
+    /// Returns about the least that a response has lately taken under the limit, in seconds. Unlike
+    /// the usual time, it shows that a URL has become slow.
+    pub(super) fn best_seconds(self, now: Duration) -> Option<f64> {
+        let (took, arrived) = self.best?;
+        let doublings = now.saturating_sub(arrived).div_duration_f64(DOUBLING_AGE);
+        Some(took.as_secs_f64() * doublings.exp2())
     }
 
     pub(super) fn record_response(&mut self, took: Duration, is_prompt: bool, now: Duration) {
-        let rank = took.as_secs_f64().log2() - now.div_duration_f64(RANK_DOUBLING);
-        self.rank = Some(self.rank.map_or(rank, |best| best.min(rank)));
+        if self
+            .best_seconds(now)
+            .is_none_or(|best| took.as_secs_f64() < best)
+        {
+            self.best = Some((took, now));
+        }
+        // Quicker responses acknowledge most slow requests, so `update_base` may never see one.
+        self.base.get_or_insert(took);
         self.has_recovered |= is_prompt;
         if self.usual.is_some_and(|usual| took <= usual * 3 / 2) {
             self.restart_delay(now);
@@ -139,8 +147,13 @@ impl ClassTimes {
         }
     }
 
-    pub(super) fn is_costly(self, now: Duration) -> bool {
+    pub(super) fn is_costly(self, is_shared: bool, now: Duration) -> bool {
+        let long = if is_shared {
+            ALWAYS_COSTLY_IN_CLUSTER
+        } else {
+            ALWAYS_COSTLY
+        };
         self.costly_end
-            .is_some_and(|end| now < end || self.base > Some(ALWAYS_COSTLY))
+            .is_some_and(|end| now < end || self.base > Some(long))
     }
 }

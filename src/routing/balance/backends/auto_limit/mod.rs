@@ -20,7 +20,7 @@ mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -53,6 +53,8 @@ pub struct AutoLimit {
     /// responses are evidence.
     limited: AtomicU64,
     watched: AtomicU64,
+    /// Another copy: true while the limit is in force here, and another node needs it too.
+    is_shared: AtomicBool,
     /// The abandoned requests that count against [`MEASURED_MAX`].
     measured: AtomicU32,
     /// When prompt responses last ended all evidence.
@@ -129,6 +131,7 @@ impl AutoLimit {
             queue: queue.clone(),
             limited: AtomicU64::new(0),
             watched: AtomicU64::new(0),
+            is_shared: AtomicBool::new(false),
             measured: AtomicU32::new(0),
             calm_micros: AtomicU64::new(0),
             state: Mutex::default(),
@@ -228,13 +231,12 @@ impl AutoLimit {
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
-            // A capped client that leaves early waits only briefly, however much it sends. One that
-            // spreads its requests over many nodes may not wait at all.
-            if self.queue.has_caps() && (is_awaited || active.is_shared()) {
-                active.prolong(now);
-            }
             if is_awaited {
                 active.note_waiting(is_congested, now);
+                // A capped client that leaves early waits only briefly, however much it sends.
+                if self.queue.has_caps() {
+                    active.prolong(now);
+                }
                 // A quick request may be admitted to a window that has no room for others.
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
@@ -257,6 +259,11 @@ impl AutoLimit {
         let state = self.state.lock();
         let active = state.active();
         active.is_some_and(|active| active.has_backlog(backend, state.now()))
+    }
+
+    #[inline]
+    pub(super) fn is_shared(&self) -> bool {
+        self.is_shared.load(Relaxed)
     }
 
     #[inline]
@@ -409,6 +416,10 @@ impl AutoLimit {
             if copy.load(Relaxed) != classes.to_bits() {
                 copy.store(classes.to_bits(), Relaxed);
             }
+        }
+        let is_shared = state.active().is_some_and(ActiveLimit::is_shared);
+        if self.is_shared() != is_shared {
+            self.is_shared.store(is_shared, Relaxed);
         }
         if has_ended {
             self.queue.open();

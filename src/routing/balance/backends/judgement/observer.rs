@@ -194,7 +194,7 @@ impl AttemptProgress {
             self.note_wait(group, Some(pace), now);
         }
         self.end_wait(group, index);
-        class.observe_time(micros, !group.throttled_classes().is_empty(), now);
+        class.observe_time(micros, group.auto_limit().is_shared(), now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);
 

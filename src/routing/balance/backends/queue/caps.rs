@@ -38,17 +38,16 @@ const CAP_MIN: f32 = 1.0 / 16.0;
 const BACK_OFF: f32 = 4.0;
 
 /// The longest pause, in reviews. The time of a request in the queue of a backend counts too.
-const PAUSE_MAX: f32 = 40.0;
+const PAUSE_MAX: f32 = 80.0;
 
 /// Requests that take this many reviews longer than those of the quickest URL may be long polls.
 const POLL_REVIEWS: f32 = 20.0;
 
+/// Requests are costly if they take this many times as long as others.
+const COSTLY_FACTOR: f32 = 1.5;
+
 /// A delay pauses the slowest URL class, and those that take this share of its time.
 const SLOWEST_SHARE: f32 = 0.6;
-
-/// Under the adaptive limit, a cap rises more slowly if its requests take over this many reviews,
-/// because too many of them show only when they have filled the workers.
-const LONG_REVIEWS: f32 = 4.0;
 
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
@@ -167,10 +166,8 @@ impl Caps {
         }
         self.reviewed_micros = now_micros;
         let stranded = scarcity.stranded;
-        self.by_key.retain(|key, cap| {
-            let duration = self.costs.get(key).map_or(0.0, |cost| cost.duration());
-            cap.relax(loads.usage(*key), duration, scarcity, now_micros)
-        });
+        self.by_key
+            .retain(|key, cap| cap.relax(loads.usage(*key), scarcity, now_micros));
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
@@ -227,8 +224,9 @@ impl Caps {
     /// Lowers the caps of the likely causes of a delay in the backends. Their requests in flight
     /// would not tell, because all requests are long meanwhile.
     fn relieve_backends(&mut self, scarcity: Scarcity) {
-        let mut causes = self.costly_urls(scarcity);
-        causes.extend(self.costly_client());
+        let client = self.costly_client();
+        let mut causes = self.costly_urls(client, scarcity);
+        causes.extend(client);
         // A pause makes its cause look harmless.
         let paused = self.by_key.iter().filter(|(_, cap)| cap.excess > 0.0);
         causes.extend(paused.map(|(key, _)| *key));
@@ -241,19 +239,38 @@ impl Caps {
         }
     }
 
-    /// Returns the slowest URL classes that are in use. The quickest is never among them.
-    fn costly_urls(&self, scarcity: Scarcity) -> Vec<KeyIndex> {
-        let costs = self.costs.iter();
-        let in_use = costs.filter(|(key, cost)| !key.is_client() && cost.in_flight > 1.0);
-        let durations = in_use.map(|(key, cost)| (*key, cost.duration()));
-        let quickest = durations.clone().map(|(_, own)| own).reduce(f32::min);
-        let poll = quickest.unwrap_or_default() + POLL_REVIEWS;
-        let slower = durations.filter(|(key, own)| {
-            key.is_in(scarcity.slower) && (!key.is_in(scarcity.exempt) || *own < poll)
-        });
-        let slowest = slower.clone().map(|(_, own)| own).fold(0.0, f32::max);
-        let costly = slower.filter(|(_, own)| *own >= SLOWEST_SHARE * slowest);
-        costly.map(|(key, _)| key).collect()
+    /// Returns the slowest URL classes that are in use, unless the requests of a costly `client` or
+    /// a paused one are far slower. The quickest class is never among them.
+    fn costly_urls(&self, client: Option<KeyIndex>, scarcity: Scarcity) -> Vec<KeyIndex> {
+        let costs = || self.costs.iter().map(|(key, cost)| (*key, *cost));
+        let urls = || costs().filter(|(key, cost)| !key.is_client() && cost.in_flight > 1.0);
+        let quickest = urls()
+            .map(|(_, url)| url.duration())
+            .fold(f32::MAX, f32::min);
+        let is_work = |key: KeyIndex, cost: KeyCost| {
+            !key.is_in(scarcity.exempt) || cost.duration() < quickest + POLL_REVIEWS
+        };
+        let slower =
+            || urls().filter(|(key, url)| key.is_in(scarcity.slower) && is_work(*key, *url));
+        let is_suspect =
+            |key: KeyIndex| key.is_client() && (client == Some(key) || self.is_paused(key));
+        let suspects = slower().chain(costs().filter(|(key, _)| is_suspect(*key)));
+        let slowest = suspects
+            .map(|(_, cost)| cost.duration())
+            .fold(0.0, f32::max);
+        let cappable = urls().filter(|(key, _)| !key.is_in(scarcity.exempt));
+        let busiest = cappable.map(|(_, url)| url.in_flight).fold(0.0, f32::max);
+        let is_cause = |url: KeyCost| {
+            url.duration() >= SLOWEST_SHARE * slowest
+                && (url.duration() > COSTLY_FACTOR * quickest || url.in_flight >= busiest)
+        };
+        slower()
+            .filter_map(|(key, url)| is_cause(url).then_some(key))
+            .collect()
+    }
+
+    fn is_paused(&self, key: KeyIndex) -> bool {
+        self.by_key.get(&key).is_some_and(Cap::has_pauses)
     }
 
     /// Returns the client that has lately had twice as much in flight as any other, unless it only
@@ -271,7 +288,7 @@ impl Caps {
         };
         (rest.begun > 2.0
             && cost.in_flight > 2.0 * second.in_flight
-            && cost.duration() > 1.5 * rest.duration())
+            && cost.duration() > COSTLY_FACTOR * rest.duration())
         .then_some(key)
     }
 
@@ -300,7 +317,8 @@ impl Caps {
             if has_nothing && (client.is_major || is_local) && !is_suspect {
                 waits.for_client = waits.for_client.max(waited);
             }
-            if !(has_nothing || is_proxy) || is_local {
+            let is_paused = self.is_paused(claim.url()) || self.is_paused(claim.key());
+            if !(has_nothing || is_proxy) || is_local || is_paused {
                 continue;
             }
             let outweighs = |key| {
@@ -373,15 +391,8 @@ impl Cap {
     }
 
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
-    /// slower it rises. Their mean `duration` is in reviews. Returns false if it is no longer
-    /// needed.
-    fn relax(
-        &mut self,
-        usage: IntervalLoad,
-        duration: f32,
-        scarcity: Scarcity,
-        now_micros: u64,
-    ) -> bool {
+    /// slower it rises. Returns false if it is no longer needed.
+    fn relax(&mut self, usage: IntervalLoad, scarcity: Scarcity, now_micros: u64) -> bool {
         let speed = match scarcity.places {
             0 => ADAPTIVE_SPEEDUP,
             _ => 1,
@@ -406,8 +417,7 @@ impl Cap {
         if !is_resting {
             // Between rare requests, it takes longer to notice that there are too many.
             let steps = if has_pauses { 128.0 } else { 64.0 };
-            let speed = (speed as f32 / (duration / LONG_REVIEWS).max(1.0)).max(1.0);
-            self.in_flight_max += self.in_flight_max * speed / steps;
+            self.in_flight_max += self.in_flight_max * speed as f32 / steps;
         } else if usage.begun <= usage.in_flight {
             self.in_flight_max = self.in_flight_max.min(self.ceiling);
         } else {
