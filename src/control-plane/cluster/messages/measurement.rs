@@ -114,6 +114,8 @@ pub struct LimitMessage {
     pub is_needed: bool,
     /// True if the limit has made the responses quick, and they still are.
     pub is_proved: bool,
+    /// True if a response has just taken about the usual time.
+    pub is_unqueued: bool,
     /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
     /// the latest response was late.
     pub micros: u32,
@@ -123,7 +125,9 @@ impl From<LimitMessage> for SharedBackendStats {
     fn from(message: LimitMessage) -> SharedBackendStats {
         SharedBackendStats {
             key: message.key,
-            responses: u16::from(message.is_needed) | (u16::from(message.is_proved) << 1),
+            responses: u16::from(message.is_needed)
+                | (u16::from(message.is_proved) << 1)
+                | (u16::from(message.is_unqueued) << 2),
             latency_micros: message.micros,
             ..SharedBackendStats::default()
         }
@@ -136,6 +140,7 @@ impl From<SharedBackendStats> for LimitMessage {
             key: record.key,
             is_needed: record.responses & 1 != 0,
             is_proved: record.responses & 2 != 0,
+            is_unqueued: record.responses & 4 != 0,
             micros: record.latency_micros,
         }
     }

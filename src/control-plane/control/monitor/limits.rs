@@ -65,14 +65,15 @@ fn message_key(group: &Group) -> u64 {
 }
 
 fn to_message(key: u64, report: LimitReport) -> LimitMessage {
-    let (is_needed, is_proved, time) = match report {
-        LimitReport::Delay(delay) => (false, false, delay),
-        LimitReport::Need(need) => (true, need.is_proved, need.patience),
+    let (need, time) = match report {
+        LimitReport::Delay(delay) => (None, delay),
+        LimitReport::Need(need) => (Some(need), need.patience),
     };
     LimitMessage {
         key,
-        is_needed,
-        is_proved,
+        is_needed: need.is_some(),
+        is_proved: need.is_some_and(|need| need.is_proved),
+        is_unqueued: need.is_some_and(|need| need.is_unqueued),
         micros: time.as_micros().try_into().unwrap_or(u32::MAX),
     }
 }
@@ -82,6 +83,7 @@ fn to_report(message: LimitMessage) -> LimitReport {
     if message.is_needed {
         LimitReport::Need(LimitNeed {
             is_proved: message.is_proved,
+            is_unqueued: message.is_unqueued,
             patience: time,
         })
     } else {

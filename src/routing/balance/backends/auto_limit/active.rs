@@ -14,7 +14,7 @@ use weir_state::LimitPhase;
 use super::CappableClasses;
 use super::class_times::{ClassTimes, FAR_SLOWER};
 use super::detector::Evidence;
-use super::peers::LimitNeed;
+use super::peers::{LimitNeed, REPORT_INTERVAL};
 use super::window::{PendingRequest, Window};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{
@@ -33,6 +33,9 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 /// It lasts this long after a delay by other nodes, because a client that spreads slow requests over
 /// many nodes may not have to wait at any.
 const DELAY_MEMORY: Duration = Duration::from_secs(25);
+
+/// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
+const LASTING_DELAY: Duration = Duration::from_secs(5);
 
 /// A small window causes brief waits even without an overload, so they count only for this long.
 const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
@@ -179,6 +182,9 @@ impl ActiveLimit {
         let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
         (is_own && now < self.deadline).then_some(LimitNeed {
             is_proved: self.is_proved() && is_quick,
+            is_unqueued: self
+                .witness(now)
+                .is_some_and(|class| self.times(class).queued_for(now) < REPORT_INTERVAL),
             patience: self.evidence.patience,
         })
     }
@@ -206,7 +212,7 @@ impl ActiveLimit {
             .filter(|class| self.times(*class).best_seconds(now).is_some())
             .collect();
         if !self.is_proved() {
-            let is_delayed = self.is_shared && self.phase == LimitPhase::Draining;
+            let is_delayed = self.is_shared_drain();
             return is_delayed.then_some(CappableClasses {
                 slower,
                 is_delayed,
@@ -391,6 +397,11 @@ impl ActiveLimit {
                 }
                 self.deadline = now + (3 * took).clamp(PROOF_TIME_MIN, DRAIN_MAX);
             }
+            if self.is_shared_drain() && self.is_draining(request.backend) {
+                // Other nodes may have begun later, and their slow requests have yet to get pauses.
+                self.deadline = now + DRAIN_MAX;
+                self.restart_delays(now);
+            }
             if self.is_draining(request.backend)
                 && self.quick_time(request.class).is_some()
                 && let Some(usual) = usual
@@ -457,6 +468,11 @@ impl ActiveLimit {
     /// again, so this node could no longer get its own.
     pub(super) fn follow(&mut self, need: Option<LimitNeed>, now: Duration) {
         self.is_shared = need.is_some();
+        if need.is_some_and(|need| need.is_unqueued)
+            && let Some(class) = self.witness(now)
+        {
+            self.times[class.index()].note_unqueued_peer(now);
+        }
         let has_proof = need.is_some_and(|need| need.is_proved);
         if has_proof && self.phase == LimitPhase::Draining {
             self.begin_limiting(now);
@@ -488,9 +504,13 @@ impl ActiveLimit {
         self.phase == LimitPhase::Limiting
     }
 
+    fn is_shared_drain(&self) -> bool {
+        self.is_shared && self.phase == LimitPhase::Draining
+    }
+
     /// Returns the class whose responses have lately been the quickest, if that is certain. A queue
-    /// blurs the difference. So if a late class is usually quicker, the difference must be clear,
-    /// and the queue short enough for clients.
+    /// blurs the difference. So if this class is late, or a late one is usually quicker, the
+    /// difference must be clear, and the queue short enough for clients.
     fn quickest_class(&self, now: Duration) -> Option<UrlClass> {
         let best = |class: UrlClass| self.times(class).best_seconds(now);
         let all = self
@@ -499,10 +519,9 @@ impl ActiveLimit {
             .filter_map(|class| Some((class, best(class)?)));
         let (quickest, least) = all.min_by(|one, other| one.1.total_cmp(&other.1))?;
         let usual = self.usual_or_max(quickest);
-        let mut rivals = self
-            .late
-            .iter()
-            .filter(|late| self.usual_or_max(*late) < usual);
+        let is_late = least > late_after(usual.min(DRAIN_MAX)).as_secs_f64();
+        let others = self.late.without(quickest).iter();
+        let mut rivals = others.filter(|other| is_late || self.usual_or_max(*other) < usual);
         let is_slower = |rival| best(rival).is_some_and(|own| own > CLEARLY_SLOWER * least);
         let is_useful = least < self.evidence.patience.as_secs_f64();
         rivals
@@ -526,26 +545,33 @@ impl ActiveLimit {
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
-    /// Reports whether requests seem to wait behind those of other nodes. Only the quickest class
-    /// can show that, because any other may have become slow by itself.
+    /// Returns the class by whose responses the queue of other nodes is judged. That is the quickest,
+    /// because any other may have become slow by itself.
+    fn witness(&self, now: Duration) -> Option<UrlClass> {
+        let usually_quickest = || self.late.iter().min_by_key(|late| self.usual_or_max(*late));
+        self.quickest_class(now).or_else(usually_quickest)
+    }
+
+    /// Reports whether requests seem to wait behind those of other nodes.
     fn is_delayed(&self, now: Duration) -> bool {
         if !self.is_shared {
             return false;
         }
-        let usually_quickest = || self.late.iter().min_by_key(|late| self.usual_or_max(*late));
-        let Some(class) = self.quickest_class(now).or_else(usually_quickest) else {
+        let Some(class) = self.witness(now) else {
             return false;
         };
         let is_lasting = self.late.contains(class)
             && self.quick_time(class).is_some()
-            && self.times(class).has_lasting_delay(now);
+            && self.times(class).queued_for(now) >= LASTING_DELAY;
         self.blames_other_nodes(class, now)
             && (is_lasting || self.slow_checks(now).any(|slow| slow == class))
     }
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
     fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
-        self.is_shared && self.is_proved() && self.times(class).may_have_foreign_queue(now)
+        self.is_shared
+            && self.phase != LimitPhase::Testing
+            && self.times(class).may_have_foreign_queue(now)
     }
 
     fn has_response(&self) -> bool {
@@ -620,6 +646,10 @@ impl ActiveLimit {
     fn begin_limiting(&mut self, now: Duration) {
         self.phase = LimitPhase::Limiting;
         self.deadline = now + IDLE_MAX;
+        self.restart_delays(now);
+    }
+
+    fn restart_delays(&mut self, now: Duration) {
         for times in &mut self.times {
             times.restart_delay(now);
         }
@@ -637,7 +667,7 @@ impl ActiveLimit {
             return;
         };
         // The backends are slower only if no smaller window could make responses quicker.
-        let may_rise = window.size(true) == 1 && !may_be_foreign;
+        let may_rise = window.size(true) == 1 && !(is_proved && may_be_foreign);
         let times = &mut self.times[request.class.index()];
         let base = times.update_base(took, request.met_no_queue, may_rise);
         if !is_proved {

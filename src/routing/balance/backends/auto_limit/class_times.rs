@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-/// A delay may be the queue of other nodes until it has lasted for this long, and for this many
-/// responses. After that, the backends have become slower.
+/// A delay may be the queue of other nodes until it has lasted for this long, for three of its
+/// slowest responses, and for this many responses. After that, the backends have become slower.
 const FOREIGN_QUEUE_MIN: Duration = Duration::from_secs(20);
 const FOREIGN_QUEUE_RESPONSES: u32 = 30;
 
-/// A node with little traffic waits this long for those responses.
+/// Without enough responses, that is concluded after this time.
 const FOREIGN_QUEUE_MAX: Duration = Duration::from_mins(1);
-
-/// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
-const LASTING_DELAY: Duration = Duration::from_secs(5);
 
 /// For how long a class stays costly after a far quicker one was late. Its cap cures that class,
 /// and must not end at once for that reason.
@@ -37,12 +34,19 @@ pub(super) struct ClassTimes {
     has_recovered: bool,
     /// Until when it may have a cap for the sake of a quicker class.
     costly_end: Option<Duration>,
-    /// When a response last took about the usual time, or the queue was proved.
+    /// When a response last took about the usual time.
     unqueued: Duration,
-    /// The number of responses since then.
-    queued: u32,
+    delay: Delay,
     /// The time of the response that counts as the quickest, and when it arrived.
     best: Option<(Duration, Duration)>,
+}
+
+/// The responses since the backends were last known to be as quick as usual.
+#[derive(Clone, Copy, Default)]
+struct Delay {
+    began: Duration,
+    responses: u32,
+    slowest: Duration,
 }
 
 impl ClassTimes {
@@ -52,8 +56,11 @@ impl ClassTimes {
             base: usual,
             has_recovered: false,
             costly_end: None,
-            unqueued: now,
-            queued: 0,
+            unqueued: Duration::ZERO,
+            delay: Delay {
+                began: now,
+                ..Delay::default()
+            },
             best: None,
         }
     }
@@ -89,9 +96,11 @@ impl ClassTimes {
         self.base.get_or_insert(took);
         self.has_recovered |= is_prompt;
         if self.usual.is_some_and(|usual| took <= usual * 3 / 2) {
+            self.unqueued = now;
             self.restart_delay(now);
         } else {
-            self.queued = self.queued.saturating_add(1);
+            self.delay.responses = self.delay.responses.saturating_add(1);
+            self.delay.slowest = self.delay.slowest.max(took);
         }
     }
 
@@ -122,22 +131,31 @@ impl ClassTimes {
 
     /// Counts the length of a delay from now on.
     pub(super) fn restart_delay(&mut self, now: Duration) {
-        self.unqueued = now;
-        self.queued = 0;
+        self.delay = Delay {
+            began: now,
+            ..Delay::default()
+        };
     }
 
-    pub(super) fn has_lasting_delay(self, now: Duration) -> bool {
-        now >= self.unqueued + LASTING_DELAY
+    /// Records that another node has had a response without a delay, so the backends are not slower.
+    pub(super) fn note_unqueued_peer(&mut self, now: Duration) {
+        self.restart_delay(now);
+        self.base = self.base.min(self.usual.or(self.base));
+    }
+
+    /// Returns the time since a response last took about the usual time.
+    pub(super) fn queued_for(self, now: Duration) -> Duration {
+        now.saturating_sub(self.unqueued)
     }
 
     /// Reports whether the delay is still recent enough to be the queue of other nodes.
     pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
-        let time = if self.queued < FOREIGN_QUEUE_RESPONSES {
+        let time = if self.delay.responses < FOREIGN_QUEUE_RESPONSES {
             FOREIGN_QUEUE_MAX
         } else {
-            FOREIGN_QUEUE_MIN
+            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.slowest)
         };
-        now < self.unqueued + time
+        now < self.delay.began + time
     }
 
     /// Records that a class with this base time is late, perhaps because of this one.

@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use super::active::DRAIN_MAX;
 
-/// Nodes report once a second, so two reports in a row may be lost.
+/// The time between two reports of a node.
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Two reports in a row may be lost.
 const VALID_FOR: Duration = Duration::from_millis(3500);
 
 /// What a node reports to the others about a group, once a second.
@@ -27,6 +30,9 @@ pub enum LimitReport {
 pub struct LimitNeed {
     /// True if the limit has made its responses quick, and they still are.
     pub is_proved: bool,
+    /// True if its quickest URL has just had a response in about the usual time. Without this, a
+    /// node that sees none for a while would take the queue for normal, and keep it full.
+    pub is_unqueued: bool,
     /// How long its clients waited before they gave up.
     pub patience: Duration,
 }
@@ -35,14 +41,18 @@ pub struct LimitNeed {
 pub(super) struct PeerLimits {
     /// The patience in the latest need, and until when that need counts.
     latest: Option<(Duration, Duration)>,
-    /// Until when the latest proof counts.
+    /// Until when the latest proof counts, and the latest response without a delay.
     proof_end: Duration,
+    unqueued_end: Duration,
     /// Until when only a proof counts.
     doubt_end: Duration,
 }
 
 impl PeerLimits {
     pub(super) fn receive(&mut self, need: LimitNeed, now: Duration) {
+        if need.is_unqueued {
+            self.unqueued_end = now + REPORT_INTERVAL;
+        }
         if need.is_proved {
             self.proof_end = now + VALID_FOR;
         }
@@ -56,6 +66,7 @@ impl PeerLimits {
         let (patience, end) = self.latest?;
         (now < end).then_some(LimitNeed {
             is_proved: now < self.proof_end,
+            is_unqueued: now < self.unqueued_end,
             patience,
         })
     }

@@ -258,8 +258,8 @@ impl Caps {
         let slowest = suspects
             .map(|(_, cost)| cost.duration())
             .fold(0.0, f32::max);
-        let cappable = urls().filter(|(key, _)| !key.is_in(scarcity.exempt));
-        let busiest = cappable.map(|(_, url)| url.in_flight).fold(0.0, f32::max);
+        let work = urls().filter(|(key, url)| is_work(*key, *url));
+        let busiest = work.map(|(_, url)| url.in_flight).fold(0.0, f32::max);
         let is_cause = |url: KeyCost| {
             url.duration() >= SLOWEST_SHARE * slowest
                 && (url.duration() > COSTLY_FACTOR * quickest || url.in_flight >= busiest)
