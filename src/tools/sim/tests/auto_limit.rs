@@ -37,7 +37,7 @@ fn cold_start_into_a_flood_recovers() {
 }
 
 #[test]
-fn nodes_find_their_limits_alone_and_adapt_to_the_loss_of_one() {
+fn nodes_adapt_their_limits_to_the_loss_of_one() {
     let more = "[nodes]\ncount = 3\n[[failure]]\nkind = \"node\"\nbackend = 0\nat = \"12s\"";
     let outcome = served(13, 8, &tenant(280, 5), more);
     assert!(outcome.availability() > 0.95, "{}", outcome.availability());
@@ -49,11 +49,11 @@ fn nodes_find_their_limits_alone_and_adapt_to_the_loss_of_one() {
 #[test]
 #[ignore = "takes a while"]
 fn ten_nodes_hold_back_slow_requests_together() {
-    for (workers, flood, served_min) in [
-        (16, "url = 5, rate = 4, keys = 1", 0.8),
-        (16, "url = 5, rate = 4, keys = 500, patience = '30s'", 0.8),
-        (16, "url = 0, rate = 6, keys = 1, patience = '300ms'", 0.8),
-        (8, "url = 5, rate = 2, keys = 1, patience = '30s'", 0.6),
+    for (workers, flood) in [
+        (16, "url = 5, rate = 4, keys = 1"),
+        (16, "url = 5, rate = 4, keys = 500, patience = '30s'"),
+        (16, "url = 0, rate = 6, keys = 1, patience = '300ms'"),
+        (8, "url = 5, rate = 2, keys = 1, patience = '30s'"),
     ] {
         let scenario = load(&format!(
             "warmup = '150s'\nduration = '150s'\nnodes.count = 10\n\
@@ -66,7 +66,62 @@ fn ten_nodes_hold_back_slow_requests_together() {
              group.requests_max = 'auto'",
         ));
         let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
-        assert!(served > served_min, "{workers} workers, {flood}: {served}");
+        assert!(served > 0.8, "{workers} workers, {flood}: {served}");
+    }
+}
+
+/// Runs five minutes of a flood through ten nodes, which each get a page every two seconds.
+fn served_by_four_workers(flood: &str, cost: &str, seed: u64) -> f64 {
+    let scenario = load(&format!(
+        "warmup = '210s'\nduration = '150s'\nnodes.count = 10\n\
+         traffic = {{ rate = 5, patience = '2s', kind = [\n\
+           {{ name = 'flood', at = '60s', measured = false, {flood}, \
+              work = {{ distribution = 'lognormal', mean = '{cost}', sigma = 0.3 }} }},\n\
+         ] }}\n\
+         work = {{ distribution = 'lognormal', mean = '200ms', sigma = 0.5 }}\n\
+         backends = [{{ capacity = 4, discipline = 'queue' }}]\n\
+         group.requests_max = 'auto'",
+    ));
+    run(&scenario, &weir(&scenario, "adaptive"), seed).availability()
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn flood_is_held_back_by_more_nodes_than_there_are_workers() {
+    for (flood, cost) in [
+        ("url = 5, rate = 1, keys = 1, patience = '300ms'", "4s"),
+        ("url = 0, rate = 3, keys = 1, patience = '30s'", "4s"),
+        ("url = 5, rate = 12, keys = 500, patience = '30s'", "500ms"),
+    ] {
+        for seed in 1..=3 {
+            let served = served_by_four_workers(flood, cost, seed);
+            assert!(served > 0.7, "{flood}, seed {seed}: {served}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn slow_reports_and_long_polls_are_served_after_a_flood_through_three_nodes() {
+    let scenario = load(
+        "warmup = '200s'\nduration = '100s'\nnodes.count = 3\n\
+         traffic = { rate = 24, patience = '2s', kind = [\n\
+           { name = 'flood', url = 0, rate = 12, at = '30s', lasts = '50s', keys = 1, \
+             measured = false, work = { mean = '1s' } },\n\
+           { name = 'reports', url = 6, rate = 0.3, patience = '30s', \
+             work = { distribution = 'lognormal', mean = '8s', sigma = 0.3 } },\n\
+           { name = 'polls', url = 7, rate = 2, poll = '8s', patience = '60s' },\n\
+         ] }\n\
+         work = { distribution = 'lognormal', mean = '50ms', sigma = 0.5 }\n\
+         backends = [{ capacity = 8, discipline = 'queue' }]\n\
+         group.requests_max = 'auto'",
+    );
+    for seed in 1..=3 {
+        let outcome = run(&scenario, &weir(&scenario, "adaptive"), seed);
+        for kind in &outcome.kinds[2..] {
+            let served = kind.availability();
+            assert!(kind.requests > 0 && served > 0.95, "seed {seed}: {served}");
+        }
     }
 }
 

@@ -270,6 +270,15 @@ impl ActiveLimit {
         self.classes = self.classes.union(classes);
     }
 
+    /// Records that a client has left early. Its class may be what fills the backends, and each of
+    /// many nodes would have to wait for the whole backlog to see that it is late.
+    pub(super) fn note_early_departure(&mut self, class: UrlClass) {
+        // A quicker class may bypass the queue, and its responses would acknowledge the flood.
+        if self.is_shared_drain() && self.usual_or_max(class) >= self.evidence.usual {
+            self.classes = self.classes.with(class);
+        }
+    }
+
     /// Records that the `others` have had prompt responses while `class` had none. If the limit had
     /// cured that class, they have acknowledged requests that were still in the queue.
     pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
@@ -400,7 +409,6 @@ impl ActiveLimit {
             if self.is_shared_drain() && self.is_draining(request.backend) {
                 // Other nodes may have begun later, and their slow requests have yet to get pauses.
                 self.deadline = now + DRAIN_MAX;
-                self.restart_delays(now);
             }
             if self.is_draining(request.backend)
                 && self.quick_time(request.class).is_some()
@@ -569,9 +577,7 @@ impl ActiveLimit {
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
     fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
-        self.is_shared
-            && self.phase != LimitPhase::Testing
-            && self.times(class).may_have_foreign_queue(now)
+        self.is_shared && self.is_proved() && self.times(class).may_have_foreign_queue(now)
     }
 
     fn has_response(&self) -> bool {
@@ -646,10 +652,6 @@ impl ActiveLimit {
     fn begin_limiting(&mut self, now: Duration) {
         self.phase = LimitPhase::Limiting;
         self.deadline = now + IDLE_MAX;
-        self.restart_delays(now);
-    }
-
-    fn restart_delays(&mut self, now: Duration) {
         for times in &mut self.times {
             times.restart_delay(now);
         }
@@ -667,7 +669,7 @@ impl ActiveLimit {
             return;
         };
         // The backends are slower only if no smaller window could make responses quicker.
-        let may_rise = window.size(true) == 1 && !(is_proved && may_be_foreign);
+        let may_rise = window.size(true) == 1 && !may_be_foreign;
         let times = &mut self.times[request.class.index()];
         let base = times.update_base(took, request.met_no_queue, may_rise);
         if !is_proved {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// A delay may be the queue of other nodes until it has lasted for this long, for three of its
-/// slowest responses, and for this many responses. After that, the backends have become slower.
+/// A delay may be the queue of other nodes for this long plus three response times, and for at
+/// least this many responses. After that, the backends have become slower.
 const FOREIGN_QUEUE_MIN: Duration = Duration::from_secs(20);
 const FOREIGN_QUEUE_RESPONSES: u32 = 30;
 
@@ -46,7 +46,8 @@ pub(super) struct ClassTimes {
 struct Delay {
     began: Duration,
     responses: u32,
-    slowest: Duration,
+    /// The time that the latest one took.
+    latest: Duration,
 }
 
 impl ClassTimes {
@@ -100,7 +101,7 @@ impl ClassTimes {
             self.restart_delay(now);
         } else {
             self.delay.responses = self.delay.responses.saturating_add(1);
-            self.delay.slowest = self.delay.slowest.max(took);
+            self.delay.latest = took;
         }
     }
 
@@ -153,7 +154,7 @@ impl ClassTimes {
         let time = if self.delay.responses < FOREIGN_QUEUE_RESPONSES {
             FOREIGN_QUEUE_MAX
         } else {
-            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.slowest)
+            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.latest)
         };
         now < self.delay.began + time
     }

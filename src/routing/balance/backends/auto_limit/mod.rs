@@ -358,6 +358,12 @@ impl AutoLimit {
         };
         if sample.is_late() {
             self.record(&sample, group, now_micros);
+        } else if self.is_shared() {
+            self.change(now_micros, |state| {
+                if let Some(active) = state.active_mut() {
+                    active.note_early_departure(sample.class);
+                }
+            });
         }
     }
 

@@ -125,12 +125,21 @@ fn slow_responses_without_a_queue_refute_the_limit() {
     assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
 }
 
+/// Returns the need of a node that has the proof.
+fn need(is_unqueued: bool) -> LimitNeed {
+    LimitNeed {
+        is_proved: true,
+        is_unqueued,
+        patience: millis(2400),
+    }
+}
+
 #[test]
-fn delay_is_put_down_to_other_nodes_for_twenty_seconds() {
-    for (is_shared, seconds) in [(false, 3), (true, 20)] {
+fn delay_is_put_down_to_other_nodes_for_thirty_responses() {
+    for (is_shared, seconds) in [(false, 3), (true, 30)] {
         let mut active = begin(LimitPhase::Draining, None);
         let mut now = drain(&mut active, USUAL);
-        active.follow(active.need(now).filter(|_| is_shared), now);
+        active.follow(is_shared.then_some(need(false)), now);
         for second in 0..seconds {
             assert_eq!(active.conclusion(now), None, "second {second}");
             let is_delayed = active.cappable(now).unwrap().is_delayed;
@@ -140,6 +149,47 @@ fn delay_is_put_down_to_other_nodes_for_twenty_seconds() {
             active.record_response(request, millis(1000), now);
         }
         assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
+    }
+}
+
+#[test]
+fn delay_stays_a_queue_while_another_node_has_quick_responses() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let mut now = drain(&mut active, USUAL);
+    assert!(active.need(now).unwrap().is_unqueued);
+    for _ in 0..100 {
+        active.follow(Some(need(true)), now);
+        let request = active.send(FIRST, page(), now).unwrap();
+        now += millis(1000);
+        active.record_response(request, millis(1000), now);
+    }
+    assert!(active.cappable(now).unwrap().is_delayed);
+    assert_eq!(active.conclusion(now), None);
+    assert_eq!(active.size([FIRST].into_iter()), 1);
+    let own = active.need(now).unwrap();
+    assert!(!own.is_unqueued, "it does not repeat what others report");
+}
+
+#[test]
+fn delays_of_other_nodes_show_a_rise_only_where_requests_are_late() {
+    for (own_millis, step, has_grown) in [(900, 200, true), (900, 0, false), (100, 200, false)] {
+        let mut detector = Detector::default();
+        for number in 0..40 {
+            let now = millis(250 * number);
+            let lost = ResponseWait {
+                has_response: false,
+                ..response(number, millis(own_millis))
+            };
+            detector.record(&lost, now);
+            detector.record_peer_delay(millis(1000 + step * number), now);
+        }
+        let evidence = detector.evidence();
+        assert_eq!(
+            evidence.is_some_and(|found| found.has_grown),
+            has_grown,
+            "{own_millis}, {step}"
+        );
+        assert_eq!(detector.take_delay(), None, "it reports only its own");
     }
 }
 
