@@ -130,7 +130,9 @@ impl World<'_> {
     pub(super) fn report_limits(&self) {
         let now_micros = self.micros();
         let groups = self.balancers.iter().map(|balancer| balancer.group());
-        let limits = groups.filter_map(|group| group.has_auto_limit().then(|| group.auto_limit()));
+        let limits = groups
+            .filter(|group| group.has_auto_limit())
+            .map(|group| group.auto_limit());
         for (sender, limit) in limits.clone().enumerate() {
             let Some(report) = limit.report(now_micros) else {
                 continue;

@@ -30,8 +30,8 @@ const PROOF_TIME_MIN: Duration = Duration::from_secs(10);
 /// The limit ends when no request has waited for this long.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 
-/// It lasts this long after a delay by other nodes, because a client that spreads slow requests over
-/// many nodes may not have to wait at any.
+/// It lasts this long after a delay by other nodes, because a client that spreads slow requests
+/// over many nodes may not have to wait at any.
 const DELAY_MEMORY: Duration = Duration::from_secs(25);
 
 /// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
@@ -553,8 +553,8 @@ impl ActiveLimit {
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
-    /// Returns the class by whose responses the queue of other nodes is judged. That is the quickest,
-    /// because any other may have become slow by itself.
+    /// Returns the class by whose responses the queue of other nodes is judged. That is the
+    /// quickest, because any other may have become slow by itself.
     fn witness(&self, now: Duration) -> Option<UrlClass> {
         let usually_quickest = || self.late.iter().min_by_key(|late| self.usual_or_max(*late));
         self.quickest_class(now).or_else(usually_quickest)

@@ -93,7 +93,7 @@ impl ClassTimes {
         {
             self.best = Some((took, now));
         }
-        // Quicker responses acknowledge most slow requests, so `update_base` may never see one.
+        // Quicker responses acknowledge most slow requests, so `update_base` may not see one.
         self.base.get_or_insert(took);
         self.has_recovered |= is_prompt;
         if self.usual.is_some_and(|usual| took <= usual * 3 / 2) {
@@ -138,7 +138,7 @@ impl ClassTimes {
         };
     }
 
-    /// Records that another node has had a response without a delay, so the backends are not slower.
+    /// Records that another node has had an undelayed response, so the backends are not slower.
     pub(super) fn note_unqueued_peer(&mut self, now: Duration) {
         self.restart_delay(now);
         self.base = self.base.min(self.usual.or(self.base));

@@ -5,6 +5,27 @@
 //!
 //! A report is never enough to start a limit, because the path of another node may be what is slow.
 //! Windows are not shared: small ones grow by a larger share, so they even out.
+//!
+//! These rules apply only in a cluster. Each was measured when it was added, in generated floods
+//! through ten nodes. A run fails if the other clients get under half for more than 20 seconds.
+//!
+//! | rule | without it |
+//! |---|---|
+//! | nodes join, and stay | 20 percentage points fewer are served |
+//! | they pause the cause of a delay | 7 points fewer |
+//! | they blame each other, and keep their base | 11 points fewer |
+//! | for 30 responses, and not only for 20 seconds | 10 of 147 runs fail instead of 4 |
+//! | and while any node has quick responses | one node after another takes the queue for normal |
+//! | they share their delays | the limit starts later, and 10 of 147 fail instead of 4 |
+//! | pauses begin during the drain | 1 point fewer |
+//! | the usual times stay as they are | 8 of 55 fail instead of 4 |
+//! | no window grows during a delay | 4 of 55 fail instead of 2 |
+//! | only the quickest class shows a delay | polls keep honest slow URLs paused for minutes |
+//! | a class joins a drain when a client leaves | a flood that leaves at once can outlast it |
+//!
+//! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed
+//! instead of 1; blaming other nodes before the proof, which held requests back for longer when a
+//! database slowed down; and keeping the limit while any cap exists, after which it did not end.
 
 use std::time::Duration;
 

@@ -194,7 +194,8 @@ impl AttemptProgress {
             self.note_wait(group, Some(pace), now);
         }
         self.end_wait(group, index);
-        class.observe_time(micros, group.auto_limit().is_shared(), now);
+        let may_be_queued = group.auto_limit().is_shared() && group.has_auto_limit();
+        class.observe_time(micros, may_be_queued, now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);
 
