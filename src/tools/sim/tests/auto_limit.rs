@@ -127,6 +127,28 @@ fn slow_reports_and_long_polls_are_served_after_a_flood_through_three_nodes() {
 
 #[test]
 #[ignore = "takes a while"]
+fn slow_backend_is_not_taken_for_the_queue_of_other_nodes_for_good() {
+    let scenario = load(
+        "warmup = '300s'\nduration = '100s'\nnodes.count = 3\n\
+         traffic = { rate = 40, patience = '2s', kind = [\n\
+           { name = 'flood', url = 5, rate = 12, at = '85s', lasts = '40s', keys = 1, \
+             measured = false, work = { distribution = 'lognormal', mean = '4s', sigma = 0.3 } },\n\
+           { name = 'reports', url = 6, rate = 5, keys = 1, patience = '30s', \
+             work = { distribution = 'lognormal', mean = '600ms', sigma = 0.3 } },\n\
+           { name = 'polls', url = 7, rate = 2, poll = '20s', patience = '60s' },\n\
+           { name = 'quick', url = 4, rate = 3, work = { mean = '5ms' } },\n\
+         ] }\n\
+         work = { distribution = 'lognormal', mean = '100ms', sigma = 0.5 }\n\
+         backends = [{ count = 2, capacity = 16, discipline = 'queue' }]\n\
+         failure = [{ kind = 'delay', backend = 0, by = '300ms', at = '100s' }]\n\
+         group.requests_max = 'auto'",
+    );
+    let served = run(&scenario, &weir(&scenario, "round_robin"), 1).availability();
+    assert!(served > 0.99, "{served}");
+}
+
+#[test]
+#[ignore = "takes a while"]
 fn nodes_do_not_keep_each_other_limited_while_a_database_is_slow() {
     let more = "[nodes]\ncount = 5\n\
                 [[failure]]\nkind = 'delay'\nby = '3s'\nramp = '10s'\nat = '30s'";

@@ -54,6 +54,9 @@ const BYPASS_MEMORY: Duration = Duration::from_secs(30);
 /// By this factor, the best time of a class is beyond what a changing queue explains.
 const CLEARLY_SLOWER: f64 = 2.0;
 
+/// Windows of this mean size can hardly shrink any further.
+const SMALL_SIZE: usize = 3;
+
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
 
@@ -180,11 +183,14 @@ impl ActiveLimit {
             LimitPhase::Behind | LimitPhase::Testing => false,
         };
         let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
+        // A delay that matters to clients would not show in a slow class.
+        let is_unqueued = |class| {
+            self.times(class).queued_for(now) < REPORT_INTERVAL
+                && self.usual_or_max(class) < self.evidence.patience / 4
+        };
         (is_own && now < self.deadline).then_some(LimitNeed {
             is_proved: self.is_proved() && is_quick,
-            is_unqueued: self
-                .witness(now)
-                .is_some_and(|class| self.times(class).queued_for(now) < REPORT_INTERVAL),
+            is_unqueued: self.witness(now).is_some_and(is_unqueued),
             patience: self.evidence.patience,
         })
     }
@@ -487,9 +493,11 @@ impl ActiveLimit {
         }
     }
 
-    /// Reports whether another node needs the limit too.
-    pub(super) fn is_shared(&self) -> bool {
-        self.is_shared
+    /// Reports whether other nodes need the limit too, and leave only small windows to this one.
+    /// Larger ones can still shrink, so the rules for many nodes would only do harm.
+    pub(super) fn is_crowded(&self) -> bool {
+        let sizes = self.windows.values().map(|window| window.size(true));
+        self.is_shared && sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
     }
 
     pub(super) fn cancel(&mut self) {
@@ -562,7 +570,7 @@ impl ActiveLimit {
 
     /// Reports whether requests seem to wait behind those of other nodes.
     fn is_delayed(&self, now: Duration) -> bool {
-        if !self.is_shared {
+        if !self.is_crowded() {
             return false;
         }
         let Some(class) = self.witness(now) else {

@@ -91,7 +91,8 @@ impl ClassTimes {
             .best_seconds(now)
             .is_none_or(|best| took.as_secs_f64() < best)
         {
-            self.best = Some((took, now));
+            // A time of zero would never age.
+            self.best = Some((took.max(Duration::from_micros(1)), now));
         }
         // Quicker responses acknowledge most slow requests, so `update_base` may not see one.
         self.base.get_or_insert(took);

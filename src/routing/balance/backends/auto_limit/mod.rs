@@ -53,8 +53,8 @@ pub struct AutoLimit {
     /// responses are evidence.
     limited: AtomicU64,
     watched: AtomicU64,
-    /// Another copy: true while the limit is in force here, and another node needs it too.
-    is_shared: AtomicBool,
+    /// Another copy: true while other nodes leave only small windows to this one.
+    is_crowded: AtomicBool,
     /// The abandoned requests that count against [`MEASURED_MAX`].
     measured: AtomicU32,
     /// When prompt responses last ended all evidence.
@@ -131,7 +131,7 @@ impl AutoLimit {
             queue: queue.clone(),
             limited: AtomicU64::new(0),
             watched: AtomicU64::new(0),
-            is_shared: AtomicBool::new(false),
+            is_crowded: AtomicBool::new(false),
             measured: AtomicU32::new(0),
             calm_micros: AtomicU64::new(0),
             state: Mutex::default(),
@@ -262,8 +262,8 @@ impl AutoLimit {
     }
 
     #[inline]
-    pub(super) fn is_shared(&self) -> bool {
-        self.is_shared.load(Relaxed)
+    pub(super) fn is_crowded(&self) -> bool {
+        self.is_crowded.load(Relaxed)
     }
 
     #[inline]
@@ -358,7 +358,7 @@ impl AutoLimit {
         };
         if sample.is_late() {
             self.record(&sample, group, now_micros);
-        } else if self.is_shared() {
+        } else if self.is_crowded() {
             self.change(now_micros, |state| {
                 if let Some(active) = state.active_mut() {
                     active.note_early_departure(sample.class);
@@ -423,9 +423,9 @@ impl AutoLimit {
                 copy.store(classes.to_bits(), Relaxed);
             }
         }
-        let is_shared = state.active().is_some_and(ActiveLimit::is_shared);
-        if self.is_shared() != is_shared {
-            self.is_shared.store(is_shared, Relaxed);
+        let is_crowded = state.active().is_some_and(ActiveLimit::is_crowded);
+        if self.is_crowded() != is_crowded {
+            self.is_crowded.store(is_crowded, Relaxed);
         }
         if has_ended {
             self.queue.open();

@@ -21,6 +21,7 @@
 //! | the usual times stay as they are | 8 of 55 fail instead of 4 |
 //! | no window grows during a delay | 4 of 55 fail instead of 2 |
 //! | only the quickest class shows a delay | polls keep honest slow URLs paused for minutes |
+//! | all that only while the windows are small | a slowdown of 300 ms keeps three nodes limited |
 //! | a class joins a drain when a client leaves | a flood that leaves at once can outlast it |
 //!
 //! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed

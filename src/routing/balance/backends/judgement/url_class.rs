@@ -366,8 +366,8 @@ impl ClassHistory {
         }
     }
 
-    /// Records the time to the head of a good response. If it `may_be_queued` behind the requests of
-    /// other nodes, a known usual time stays as it is, or their queue would become usual.
+    /// Records the time to the head of a good response. If it `may_be_queued` behind the requests
+    /// of other nodes, a known usual time stays as it is, or their queue would become usual.
     #[inline]
     pub(super) fn observe_time(&self, micros: u64, may_be_queued: bool, now: MilliStamp) {
         if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {

@@ -317,8 +317,11 @@ impl Caps {
             if has_nothing && (client.is_major || is_local) && !is_suspect {
                 waits.for_client = waits.for_client.max(waited);
             }
-            let is_paused = self.is_paused(claim.url()) || self.is_paused(claim.key());
-            if !(has_nothing || is_proxy) || is_local || is_paused {
+            // Otherwise two caps could keep each other low, and the adaptive limit in force.
+            let waits_for_own_cap = self.is_paused(claim.url())
+                || scarcity.places == 0 && self.is_reached(claim.key(), loads)
+                || self.is_paused(claim.key());
+            if !(has_nothing || is_proxy) || is_local || waits_for_own_cap {
                 continue;
             }
             let outweighs = |key| {
@@ -349,12 +352,13 @@ impl Caps {
             ceiling: 1.0,
             ..Cap::default()
         });
-        if !cap.has_pauses() {
-            cap.in_flight_max = (held / 2).max(1) as f32;
+        cap.is_contested = true;
+        if cap.has_pauses() {
+            return;
         }
+        cap.in_flight_max = (held / 2).max(1) as f32;
         cap.ceiling = cap.ceiling.max((held * 7 / 8) as f32);
         cap.total = self.total;
-        cap.is_contested = true;
         cap.changed_micros = self.reviewed_micros;
         cap.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
     }
