@@ -131,12 +131,13 @@ fn slow_backend_is_not_taken_for_the_queue_of_other_nodes_for_good() {
     let scenario = load(
         "warmup = '300s'\nduration = '100s'\nnodes.count = 3\n\
          traffic = { rate = 40, patience = '2s', kind = [\n\
-           { name = 'flood', url = 5, rate = 12, at = '85s', lasts = '40s', keys = 1, \
-             measured = false, work = { distribution = 'lognormal', mean = '4s', sigma = 0.3 } },\n\
            { name = 'reports', url = 6, rate = 5, keys = 1, patience = '30s', \
              work = { distribution = 'lognormal', mean = '600ms', sigma = 0.3 } },\n\
-           { name = 'polls', url = 7, rate = 2, poll = '20s', patience = '60s' },\n\
-           { name = 'quick', url = 4, rate = 3, work = { mean = '5ms' } },\n\
+           { name = 'quick', url = 4, rate = 3, keys = 500, \
+             work = { distribution = 'lognormal', mean = '5ms', sigma = 0.3 } },\n\
+           { name = 'polls', url = 7, rate = 2, keys = 500, poll = '20s', patience = '60s' },\n\
+           { name = 'flood', url = 5, rate = 12, at = '85s', lasts = '40s', keys = 1, \
+             measured = false, work = { distribution = 'lognormal', mean = '4s', sigma = 0.3 } },\n\
          ] }\n\
          work = { distribution = 'lognormal', mean = '100ms', sigma = 0.5 }\n\
          backends = [{ count = 2, capacity = 16, discipline = 'queue' }]\n\
