@@ -36,14 +36,14 @@ pub(super) struct ClassTimes {
     costly_end: Option<Duration>,
     /// When a response last took about the usual time.
     unqueued: Duration,
-    delay: Delay,
+    delay: OngoingDelay,
     /// The time of the response that counts as the quickest, and when it arrived.
     best: Option<(Duration, Duration)>,
 }
 
 /// The responses since the backends were last known to be as quick as usual.
 #[derive(Clone, Copy, Default)]
-struct Delay {
+struct OngoingDelay {
     began: Duration,
     responses: u32,
     /// The time that the latest one took.
@@ -58,9 +58,9 @@ impl ClassTimes {
             has_recovered: false,
             costly_end: None,
             unqueued: Duration::ZERO,
-            delay: Delay {
+            delay: OngoingDelay {
                 began: now,
-                ..Delay::default()
+                ..OngoingDelay::default()
             },
             best: None,
         }
@@ -133,9 +133,9 @@ impl ClassTimes {
 
     /// Counts the length of a delay from now on.
     pub(super) fn restart_delay(&mut self, now: Duration) {
-        self.delay = Delay {
+        self.delay = OngoingDelay {
             began: now,
-            ..Delay::default()
+            ..OngoingDelay::default()
         };
     }
 
