@@ -212,7 +212,10 @@ impl Visitor {
                 return self.keep_record();
             }
             let request = with_last_tag(&mut record.request, self.records.last());
-            self.unsent = schedule(&request, connection.begin(&request), now);
+            let Some(parts) = connection.begin(&request) else {
+                return;
+            };
+            self.unsent = schedule(&request, parts, now);
             record.sent_at = Some(now);
             let (_, bytes) = self.unsent.pop_front().unwrap();
             connection.send(bytes, self.unsent.is_empty());

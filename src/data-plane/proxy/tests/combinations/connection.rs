@@ -38,8 +38,8 @@ pub(super) trait Connection {
     /// Reports whether it can carry a further exchange.
     fn is_usable(&self) -> bool;
     /// Begins an exchange; returns the head and the two halves of the body, to be sent by the
-    /// caller.
-    fn begin(&mut self, request: &Message) -> [Vec<u8>; 3];
+    /// caller. Returns `None` if the exchange has to wait until weir permits another stream.
+    fn begin(&mut self, request: &Message) -> Option<[Vec<u8>; 3]>;
     fn send(&mut self, bytes: Vec<u8>, is_last: bool);
     /// Returns the response, as far as it is known.
     fn response(&self) -> Option<&Message>;
@@ -119,11 +119,11 @@ impl Connection for OverTcp {
         self.channel.is_usable()
     }
 
-    fn begin(&mut self, request: &Message) -> [Vec<u8>; 3] {
+    fn begin(&mut self, request: &Message) -> Option<[Vec<u8>; 3]> {
         self.stream = self.channel.open_stream();
         self.reader = Reader::default();
         self.is_reset = false;
-        encode(request)
+        Some(encode(request))
     }
 
     fn send(&mut self, bytes: Vec<u8>, _is_last: bool) {
@@ -224,14 +224,16 @@ impl Connection for OverQuic {
         !self.is_closed() && last_go_away(&self.client.borrow().control).is_none()
     }
 
-    fn begin(&mut self, request: &Message) -> [Vec<u8>; 3] {
+    fn begin(&mut self, request: &Message) -> Option<[Vec<u8>; 3]> {
         let mut client = self.client.borrow_mut();
         if !std::mem::replace(&mut self.has_control_stream, true) {
             client.open(Dir::Uni, CONTROL_START.to_vec().into(), false);
         }
-        self.stream = client.connection.streams().open(Dir::Bi);
+        // A stream keeps its place until weir knows that the whole response has arrived. So even a
+        // client with one exchange at a time can be at the limit (RFC 9000 section 4.6).
+        self.stream = Some(client.connection.streams().open(Dir::Bi)?);
         self.response = None;
-        self.is_over = self.stream.is_none();
+        self.is_over = false;
         let fields = request
             .fields
             .iter()
@@ -242,10 +244,10 @@ impl Connection for OverQuic {
         let host = request.field("host").unwrap();
         let head = request_frame(request.method(), host, request.target(), &fields);
         if request.body.is_empty() {
-            return [head, Vec::new(), Vec::new()];
+            return Some([head, Vec::new(), Vec::new()]);
         }
         let (first, second) = request.body.split_at(request.body.len() / 2);
-        [head, data_frame(first), data_frame(second)]
+        Some([head, data_frame(first), data_frame(second)])
     }
 
     fn send(&mut self, bytes: Vec<u8>, is_last: bool) {
