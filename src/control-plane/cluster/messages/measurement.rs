@@ -115,7 +115,7 @@ pub struct LimitMessage {
     /// True if the limit has made the responses quick, and they still are.
     pub is_proved: bool,
     /// True if a response has just taken about the usual time.
-    pub is_unqueued: bool,
+    pub is_undelayed: bool,
     /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
     /// the latest response was late.
     pub micros: u32,
@@ -127,7 +127,7 @@ impl From<LimitMessage> for SharedBackendStats {
             key: message.key,
             responses: u16::from(message.is_needed)
                 | (u16::from(message.is_proved) << 1)
-                | (u16::from(message.is_unqueued) << 2),
+                | (u16::from(message.is_undelayed) << 2),
             latency_micros: message.micros,
             ..SharedBackendStats::default()
         }
@@ -140,7 +140,7 @@ impl From<SharedBackendStats> for LimitMessage {
             key: record.key,
             is_needed: record.responses & 1 != 0,
             is_proved: record.responses & 2 != 0,
-            is_unqueued: record.responses & 4 != 0,
+            is_undelayed: record.responses & 4 != 0,
             micros: record.latency_micros,
         }
     }

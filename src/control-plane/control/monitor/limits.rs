@@ -73,7 +73,7 @@ fn to_message(key: u64, report: LimitReport) -> LimitMessage {
         key,
         is_needed: need.is_some(),
         is_proved: need.is_some_and(|need| need.is_proved),
-        is_unqueued: need.is_some_and(|need| need.is_unqueued),
+        is_undelayed: need.is_some_and(|need| need.is_undelayed),
         micros: time.as_micros().try_into().unwrap_or(u32::MAX),
     }
 }
@@ -83,7 +83,7 @@ fn to_report(message: LimitMessage) -> LimitReport {
     if message.is_needed {
         LimitReport::Need(LimitNeed {
             is_proved: message.is_proved,
-            is_unqueued: message.is_unqueued,
+            is_undelayed: message.is_undelayed,
             patience: time,
         })
     } else {

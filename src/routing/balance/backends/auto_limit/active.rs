@@ -14,7 +14,7 @@ use weir_state::LimitPhase;
 use super::CappableClasses;
 use super::class_times::{ClassTimes, FAR_SLOWER};
 use super::detector::Evidence;
-use super::peers::{LimitNeed, REPORT_INTERVAL};
+use super::peers::{LimitNeed, PeerLimits, REPORT_INTERVAL};
 use super::window::{PendingRequest, Window};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{
@@ -30,9 +30,9 @@ const PROOF_TIME_MIN: Duration = Duration::from_secs(10);
 /// The limit ends when no request has waited for this long.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 
-/// It lasts this long after a delay by other nodes, because a client that spreads slow requests
-/// over many nodes may not have to wait at any.
-const DELAY_MEMORY: Duration = Duration::from_secs(25);
+/// It lasts this long after slow requests have held up others. A flood of those needs many seconds
+/// to fill the backends again, and no request waits in the meantime.
+const HARM_MEMORY: Duration = Duration::from_secs(25);
 
 /// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
 const LASTING_DELAY: Duration = Duration::from_secs(5);
@@ -51,8 +51,8 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// fill the windows meanwhile.
 const BYPASS_MEMORY: Duration = Duration::from_secs(30);
 
-/// By this factor, the best time of a class is beyond what a changing queue explains.
-const CLEARLY_SLOWER: f64 = 2.0;
+/// By this factor, the time of a class is beyond what a changing queue explains.
+const CLEARLY_SLOWER: u32 = 2;
 
 /// Windows of this mean size can hardly shrink any further.
 const SMALL_SIZE: usize = 3;
@@ -84,8 +84,8 @@ pub(super) struct ActiveLimit {
     /// each is slow.
     checks: Vec<(SentRequest, Duration)>,
     proof: Proof,
-    /// True while another node needs the limit too, so that a request can meet its queue.
-    is_shared: bool,
+    /// The number of other nodes that need the limit too. A request can meet their queue.
+    peers: u32,
 }
 
 #[derive(Default)]
@@ -145,7 +145,7 @@ impl ActiveLimit {
             newest: now.as_nanos() as u64,
             checks: Vec::new(),
             proof: Proof::default(),
-            is_shared: false,
+            peers: 0,
         };
         active.cover(backend);
         active
@@ -184,13 +184,13 @@ impl ActiveLimit {
         };
         let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
         // A delay that matters to clients would not show in a slow class.
-        let is_unqueued = |class| {
+        let is_undelayed = |class| {
             self.times(class).queued_for(now) < REPORT_INTERVAL
                 && self.usual_or_max(class) < self.evidence.patience / 4
         };
         (is_own && now < self.deadline).then_some(LimitNeed {
             is_proved: self.is_proved() && is_quick,
-            is_unqueued: self.witness(now).is_some_and(is_unqueued),
+            is_undelayed: self.reference_class(now).is_some_and(is_undelayed),
             patience: self.evidence.patience,
         })
     }
@@ -214,9 +214,7 @@ impl ActiveLimit {
     pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
         let quickest = self.quickest_class(now);
         let others = || self.classes.iter().filter(|class| Some(*class) != quickest);
-        let slower = others()
-            .filter(|class| self.times(*class).best_seconds(now).is_some())
-            .collect();
+        let slower = others().filter(|class| self.may_pause(*class)).collect();
         if !self.is_proved() {
             let is_delayed = self.is_shared_drain();
             return is_delayed.then_some(CappableClasses {
@@ -232,7 +230,7 @@ impl ActiveLimit {
                 times.note_late_class(base, now);
             }
         }
-        let is_costly = |class: &UrlClass| self.times(*class).is_costly(self.is_shared, now);
+        let is_costly = |class: &UrlClass| self.times(*class).is_costly(self.is_shared(), now);
         let costly: ClassSet = others.iter().filter(is_costly).collect();
         let is_work = |class: &UrlClass| {
             let base = self.times(*class).base();
@@ -247,7 +245,7 @@ impl ActiveLimit {
         };
         if cappable.is_delayed {
             self.note_waiting(true, now);
-            self.deadline = self.deadline.max(now + DELAY_MEMORY);
+            self.note_harm(now);
         }
         Some(cappable)
     }
@@ -352,6 +350,9 @@ impl ActiveLimit {
             Some(base) if !may_be_poll => base,
             _ => self.evidence.usual,
         };
+        // A probe every second from each of many nodes could be enough to keep the backend full.
+        let is_risky = may_be_poll || !is_proved || self.is_delayed(now);
+        let nodes = if is_risky { self.peers + 1 } else { 1 };
         let window = match self.windows.entry(backend) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.others.clone()?),
@@ -362,7 +363,7 @@ impl ActiveLimit {
         let pending = PendingRequest {
             number: self.newest,
             expected: times.expected().unwrap_or_default(),
-            probe_interval: PROBE_INTERVAL_MIN.max(2 * time),
+            probe_interval: (nodes * PROBE_INTERVAL_MIN).max(2 * time),
         };
         window.push(pending, is_proved, now);
         let request = SentRequest {
@@ -431,6 +432,9 @@ impl ActiveLimit {
             self.count_quick(now.saturating_sub(took), now);
         }
         self.end_check(request, now);
+        if self.is_crowded() {
+            self.times[request.class.index()].correct_long_base(took);
+        }
         self.times[request.class.index()].record_response(took, is_prompt, now);
         if is_prompt {
             self.late = self.late.without(request.class);
@@ -464,10 +468,13 @@ impl ActiveLimit {
         }
     }
 
+    /// Records that slow requests hold up others, in the queue or in the backends.
+    pub(super) fn note_harm(&mut self, now: Duration) {
+        self.last_until(now + HARM_MEMORY);
+    }
+
     pub(super) fn prolong(&mut self, now: Duration) {
-        if self.is_proved() {
-            self.deadline = self.deadline.max(now + IDLE_MAX);
-        }
+        self.last_until(now + IDLE_MAX);
     }
 
     /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
@@ -478,18 +485,20 @@ impl ActiveLimit {
         }
     }
 
-    /// Takes note of the latest report of another node. One that has the proof fills the backends
+    /// Takes note of the reports of the other nodes. One that has the proof fills the backends
     /// again, so this node could no longer get its own.
-    pub(super) fn follow(&mut self, need: Option<LimitNeed>, now: Duration) {
-        self.is_shared = need.is_some();
-        if need.is_some_and(|need| need.is_unqueued)
-            && let Some(class) = self.witness(now)
-        {
-            self.times[class.index()].note_unqueued_peer(now);
-        }
-        let has_proof = need.is_some_and(|need| need.is_proved);
+    pub(super) fn follow(&mut self, peers: &PeerLimits, now: Duration) {
+        self.peers = peers.count(now);
+        let has_proof = peers.need(now).is_some_and(|need| need.is_proved);
         if has_proof && self.phase == LimitPhase::Draining {
             self.begin_limiting(now);
+        }
+    }
+
+    /// Records that another node has had a response without a delay.
+    pub(super) fn note_undelayed_peer(&mut self, now: Duration) {
+        if let Some(class) = self.reference_class(now) {
+            self.times[class.index()].note_undelayed_peer(now);
         }
     }
 
@@ -497,7 +506,7 @@ impl ActiveLimit {
     /// Larger ones can still shrink, so the rules for many nodes would only do harm.
     pub(super) fn is_crowded(&self) -> bool {
         let sizes = self.windows.values().map(|window| window.size(true));
-        self.is_shared && sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
+        self.is_shared() && sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
     }
 
     pub(super) fn cancel(&mut self) {
@@ -507,7 +516,7 @@ impl ActiveLimit {
     /// Returns why the limit is over, if it is.
     pub(super) fn conclusion(&self, now: Duration) -> Option<Conclusion> {
         // Without a response, this node knows less than one that still needs the limit.
-        let follows = self.is_shared && (self.is_proved() || !self.has_response());
+        let follows = self.is_shared() && (self.is_proved() || !self.has_response());
         let is_expired = now >= self.deadline && !(follows && self.phase != LimitPhase::Testing);
         if self.is_refuted(now) || is_expired && !self.is_proved() {
             Some(Conclusion::Refuted)
@@ -520,8 +529,18 @@ impl ActiveLimit {
         self.phase == LimitPhase::Limiting
     }
 
+    fn last_until(&mut self, end: Duration) {
+        if self.is_proved() {
+            self.deadline = self.deadline.max(end);
+        }
+    }
+
+    fn is_shared(&self) -> bool {
+        self.peers > 0
+    }
+
     fn is_shared_drain(&self) -> bool {
-        self.is_shared && self.phase == LimitPhase::Draining
+        self.is_shared() && self.phase == LimitPhase::Draining
     }
 
     /// Returns the class whose responses have lately been the quickest, if that is certain. A queue
@@ -538,11 +557,23 @@ impl ActiveLimit {
         let is_late = least > late_after(usual.min(DRAIN_MAX)).as_secs_f64();
         let others = self.late.without(quickest).iter();
         let mut rivals = others.filter(|other| is_late || self.usual_or_max(*other) < usual);
-        let is_slower = |rival| best(rival).is_some_and(|own| own > CLEARLY_SLOWER * least);
+        let bound = f64::from(CLEARLY_SLOWER) * least;
+        let is_slower = |rival| best(rival).is_some_and(|own| own > bound);
         let is_useful = least < self.evidence.patience.as_secs_f64();
         rivals
             .all(|rival| is_useful && is_slower(rival))
             .then_some(quickest)
+    }
+
+    /// Reports whether a class could be the cause of a delay. It cannot if it has had no response,
+    /// or has not become slow and is usually much quicker than another that is in use.
+    fn may_pause(&self, class: UrlClass) -> bool {
+        let is_slower = |other: UrlClass| {
+            self.times(other).has_responded()
+                && self.usual_or_max(other) / CLEARLY_SLOWER > self.usual_or_max(class)
+        };
+        let times = self.times(class);
+        times.has_responded() && (times.has_slowed() || !self.classes.iter().any(is_slower))
     }
 
     fn usual_or_max(&self, class: UrlClass) -> Duration {
@@ -563,7 +594,7 @@ impl ActiveLimit {
 
     /// Returns the class by whose responses the queue of other nodes is judged. That is the
     /// quickest, because any other may have become slow by itself.
-    fn witness(&self, now: Duration) -> Option<UrlClass> {
+    fn reference_class(&self, now: Duration) -> Option<UrlClass> {
         let usually_quickest = || self.late.iter().min_by_key(|late| self.usual_or_max(*late));
         self.quickest_class(now).or_else(usually_quickest)
     }
@@ -573,7 +604,7 @@ impl ActiveLimit {
         if !self.is_crowded() {
             return false;
         }
-        let Some(class) = self.witness(now) else {
+        let Some(class) = self.reference_class(now) else {
             return false;
         };
         let is_lasting = self.late.contains(class)
@@ -585,7 +616,7 @@ impl ActiveLimit {
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
     fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
-        self.is_shared && self.is_proved() && self.times(class).may_have_foreign_queue(now)
+        self.is_shared() && self.is_proved() && self.times(class).may_have_foreign_queue(now)
     }
 
     fn has_response(&self) -> bool {
@@ -679,12 +710,14 @@ impl ActiveLimit {
         // The backends are slower only if no smaller window could make responses quicker.
         let may_rise = window.size(true) == 1 && !may_be_foreign;
         let times = &mut self.times[request.class.index()];
-        let base = times.update_base(took, request.met_no_queue, may_rise);
-        if !is_proved {
-            return;
+        if request.met_no_queue {
+            times.update_base(took, may_rise);
         }
+        let (true, Some(base)) = (is_proved, times.base()) else {
+            return;
+        };
         let lateness = took.div_duration_f32(self.evidence.time_max(base, window.size(true)));
-        if lateness > 1.0 {
+        if lateness > 1.0 || times.has_standing_delay(now) {
             window.decrease(lateness, request.number, self.newest);
         } else if !is_delayed {
             window.increase(acknowledgement);
@@ -698,7 +731,7 @@ impl ActiveLimit {
         let (usual, delay) = (times.usual()?, self.evidence.delay);
         let mut time = 2 * usual + delay / 4;
         if self.is_proved()
-            && self.is_shared
+            && self.is_shared()
             && let Some(base) = times.base()
         {
             // The other nodes must be held to a delay that clients tolerate.

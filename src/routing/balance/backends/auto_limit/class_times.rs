@@ -2,10 +2,17 @@
 
 use std::time::Duration;
 
-/// A delay may be the queue of other nodes for this long plus three response times, and for at
-/// least this many responses. After that, the backends have become slower.
+use crate::backends::attempt::AbandonedWork;
+
+/// This many slow responses in a row are no chance.
+const LASTING_RESPONSES: u32 = 30;
+
+/// If no response has taken about the base time for this long, that time is measured again.
+const STANDING_DELAY: Duration = Duration::from_secs(10);
+
+/// A delay may be the queue of other nodes for this long plus three response times. After that, the
+/// backends have become slower.
 const FOREIGN_QUEUE_MIN: Duration = Duration::from_secs(20);
-const FOREIGN_QUEUE_RESPONSES: u32 = 30;
 
 /// Without enough responses, that is concluded after this time.
 const FOREIGN_QUEUE_MAX: Duration = Duration::from_mins(1);
@@ -25,6 +32,9 @@ const DOUBLING_AGE: Duration = Duration::from_secs(16);
 /// A class is far slower than another if its requests take this many times as long.
 pub(super) const FAR_SLOWER: u32 = 3;
 
+/// A class has become slow if even its best time is this many usual ones.
+const SLOWED_FACTOR: u32 = 4;
+
 #[derive(Clone, Copy)]
 pub(super) struct ClassTimes {
     /// The time without a queue before the limit, and lately.
@@ -35,14 +45,16 @@ pub(super) struct ClassTimes {
     /// Until when it may have a cap for the sake of a quicker class.
     costly_end: Option<Duration>,
     /// When a response last took about the usual time.
-    unqueued: Duration,
+    undelayed: Duration,
+    /// The responses since one took about the usual time, and about the base time.
     delay: OngoingDelay,
+    above_base: OngoingDelay,
     /// The time of the response that counts as the quickest, and when it arrived.
     best: Option<(Duration, Duration)>,
 }
 
-/// The responses since the backends were last known to be as quick as usual.
-#[derive(Clone, Copy, Default)]
+/// A run of slow responses.
+#[derive(Clone, Copy)]
 struct OngoingDelay {
     began: Duration,
     responses: u32,
@@ -57,11 +69,9 @@ impl ClassTimes {
             base: usual,
             has_recovered: false,
             costly_end: None,
-            unqueued: Duration::ZERO,
-            delay: OngoingDelay {
-                began: now,
-                ..OngoingDelay::default()
-            },
+            undelayed: Duration::ZERO,
+            delay: OngoingDelay::new(now),
+            above_base: OngoingDelay::new(now),
             best: None,
         }
     }
@@ -95,35 +105,56 @@ impl ClassTimes {
             self.best = Some((took.max(Duration::from_micros(1)), now));
         }
         // Quicker responses acknowledge most slow requests, so `update_base` may not see one.
-        self.base.get_or_insert(took);
+        let base = *self.base.get_or_insert(took);
         self.has_recovered |= is_prompt;
-        if self.usual.is_some_and(|usual| took <= usual * 3 / 2) {
-            self.unqueued = now;
+        let is_about = |time: Duration| took <= time * 3 / 2;
+        if is_about(base) {
+            self.above_base = OngoingDelay::new(now);
+        } else {
+            self.above_base.add(took);
+        }
+        if self.usual.is_some_and(is_about) {
+            self.undelayed = now;
             self.restart_delay(now);
         } else {
-            self.delay.responses = self.delay.responses.saturating_add(1);
-            self.delay.latest = took;
+            self.delay.add(took);
         }
     }
 
-    /// Returns the base time, after a response has updated it. Only a request that has met no queue
-    /// of this node changes it, and it exceeds the usual time only if it `may_rise`.
-    pub(super) fn update_base(
-        &mut self,
-        took: Duration,
-        met_no_queue: bool,
-        may_rise: bool,
-    ) -> Duration {
-        let base = self.base.get_or_insert(took);
-        if met_no_queue {
-            let mean = (*base + took) / 2;
-            *base = if may_rise {
-                mean
-            } else {
-                mean.min(self.usual.unwrap_or_default().max(*base))
-            };
+    /// Moves the base time towards that of a request that has met no queue of this node. It exceeds
+    /// the usual time only if it `may_rise`.
+    pub(super) fn update_base(&mut self, took: Duration, may_rise: bool) {
+        let mean = self.base.map(|base| (base + took) / 2);
+        self.base = if may_rise {
+            mean
+        } else {
+            mean.min(self.expected())
+        };
+    }
+
+    /// Lowers a base time that is as long as a poll. It may have been learned behind a backlog, and
+    /// in a cluster, a slow request hardly ever meets no queue.
+    pub(super) fn correct_long_base(&mut self, took: Duration) {
+        if let Some(base) = self.base.filter(|base| *base >= AbandonedWork::HELD_MAX) {
+            self.base = Some(took.clamp(base / 2, base));
         }
-        *base
+    }
+
+    pub(super) fn has_responded(self) -> bool {
+        self.best.is_some()
+    }
+
+    /// Reports whether even its best response was far slower than usual, or nothing is usual.
+    pub(super) fn has_slowed(self) -> bool {
+        let both = self.best.zip(self.usual);
+        both.is_none_or(|((best, _), usual)| best >= SLOWED_FACTOR * usual)
+    }
+
+    /// Reports whether responses have long exceeded the base time. Only a smaller window can show
+    /// whether that is a queue, or the backends have become slower (BBR: Cardwell et al., 2016).
+    pub(super) fn has_standing_delay(self, now: Duration) -> bool {
+        self.above_base.responses >= LASTING_RESPONSES
+            && now > self.above_base.began + STANDING_DELAY
     }
 
     /// Returns true once after each recovery.
@@ -133,26 +164,23 @@ impl ClassTimes {
 
     /// Counts the length of a delay from now on.
     pub(super) fn restart_delay(&mut self, now: Duration) {
-        self.delay = OngoingDelay {
-            began: now,
-            ..OngoingDelay::default()
-        };
+        self.delay = OngoingDelay::new(now);
     }
 
     /// Records that another node has had an undelayed response, so the backends are not slower.
-    pub(super) fn note_unqueued_peer(&mut self, now: Duration) {
+    pub(super) fn note_undelayed_peer(&mut self, now: Duration) {
         self.restart_delay(now);
         self.base = self.base.min(self.usual.or(self.base));
     }
 
     /// Returns the time since a response last took about the usual time.
     pub(super) fn queued_for(self, now: Duration) -> Duration {
-        now.saturating_sub(self.unqueued)
+        now.saturating_sub(self.undelayed)
     }
 
     /// Reports whether the delay is still recent enough to be the queue of other nodes.
     pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
-        let time = if self.delay.responses < FOREIGN_QUEUE_RESPONSES {
+        let time = if self.delay.responses < LASTING_RESPONSES {
             FOREIGN_QUEUE_MAX
         } else {
             FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.latest)
@@ -175,5 +203,20 @@ impl ClassTimes {
         };
         self.costly_end
             .is_some_and(|end| now < end || self.base > Some(long))
+    }
+}
+
+impl OngoingDelay {
+    fn new(began: Duration) -> OngoingDelay {
+        OngoingDelay {
+            began,
+            responses: 0,
+            latest: Duration::ZERO,
+        }
+    }
+
+    fn add(&mut self, took: Duration) {
+        self.responses = self.responses.saturating_add(1);
+        self.latest = took;
     }
 }

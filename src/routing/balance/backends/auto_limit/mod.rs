@@ -86,7 +86,7 @@ pub(super) struct CappableClasses {
     pub(super) costly: ClassSet,
     /// The costly ones that respond too soon to be long polls.
     pub(super) working: ClassSet,
-    /// Those that have responded under the limit, except the quickest.
+    /// Those that could be the cause of a delay in the backends.
     pub(super) slower: ClassSet,
     /// True if requests wait in the backends behind those of other nodes.
     pub(super) is_delayed: bool,
@@ -226,11 +226,15 @@ impl AutoLimit {
         let is_awaited = self
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
+        let is_contested = self.queue.has_contested_cap();
         let congestion = self.queue.congestion(now_micros);
         let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
+            if is_contested {
+                active.note_harm(now);
+            }
             if is_awaited {
                 active.note_waiting(is_congested, now);
                 // A capped client that leaves early waits only briefly, however much it sends.

@@ -54,7 +54,7 @@ pub struct LimitNeed {
     pub is_proved: bool,
     /// True if its quickest URL has just had a response in about the usual time. Without this, a
     /// node that sees none for a while would take the queue for normal, and keep it full.
-    pub is_unqueued: bool,
+    pub is_undelayed: bool,
     /// How long its clients waited before they gave up.
     pub patience: Duration,
 }
@@ -63,18 +63,23 @@ pub struct LimitNeed {
 pub(super) struct PeerLimits {
     /// The patience in the latest need, and until when that need counts.
     latest: Option<(Duration, Duration)>,
-    /// Until when the latest proof counts, and the latest response without a delay.
+    /// Until when the latest proof counts.
     proof_end: Duration,
-    unqueued_end: Duration,
+    /// The latest second in which needs have arrived, their number, and that of the second before.
+    second: u64,
+    needs: [u32; 2],
     /// Until when only a proof counts.
     doubt_end: Duration,
 }
 
 impl PeerLimits {
     pub(super) fn receive(&mut self, need: LimitNeed, now: Duration) {
-        if need.is_unqueued {
-            self.unqueued_end = now + REPORT_INTERVAL;
+        if now.as_secs() > self.second {
+            let is_next = now.as_secs() == self.second + 1;
+            self.needs = [0, if is_next { self.needs[0] } else { 0 }];
+            self.second = now.as_secs();
         }
+        self.needs[0] += 1;
         if need.is_proved {
             self.proof_end = now + VALID_FOR;
         }
@@ -88,9 +93,15 @@ impl PeerLimits {
         let (patience, end) = self.latest?;
         (now < end).then_some(LimitNeed {
             is_proved: now < self.proof_end,
-            is_unqueued: now < self.unqueued_end,
+            is_undelayed: false,
             patience,
         })
+    }
+
+    /// Returns about how many other nodes need the limit. Each reports that once a second.
+    pub(super) fn count(&self, now: Duration) -> u32 {
+        let [current, previous] = self.needs;
+        self.need(now).map_or(0, |_| current.max(previous))
     }
 
     /// Records that this node has refuted the limit. The others may take longer for that, and must

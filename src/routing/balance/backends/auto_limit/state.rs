@@ -60,7 +60,12 @@ impl LimitState {
 
     pub(super) fn receive(&mut self, report: LimitReport) {
         match report {
-            LimitReport::Need(need) => self.peers.receive(need, self.now),
+            LimitReport::Need(need) => {
+                self.peers.receive(need, self.now);
+                if let Some(active) = self.active.as_mut().filter(|_| need.is_undelayed) {
+                    active.note_undelayed_peer(self.now);
+                }
+            }
             LimitReport::Delay(delay) => {
                 for detector in self.detectors.values_mut() {
                     detector.record_peer_delay(delay, self.now);
@@ -120,7 +125,7 @@ impl LimitState {
         }
         self.now = self.now.max(now);
         if let Some(active) = &mut self.active {
-            active.follow(self.peers.need(self.now), self.now);
+            active.follow(&self.peers, self.now);
         }
         let Some(conclusion) = self.active().and_then(|active| active.conclusion(self.now)) else {
             return false;
@@ -190,7 +195,8 @@ impl LimitState {
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {
-                if must_drain {
+                // A flood moves on when its backend is ejected for it.
+                if must_drain || active.phase() == LimitPhase::Limiting {
                     active.cover(scope);
                 }
                 return self.log_start(group);

@@ -126,10 +126,10 @@ fn slow_responses_without_a_queue_refute_the_limit() {
 }
 
 /// Returns the need of a node that has the proof.
-fn need(is_unqueued: bool) -> LimitNeed {
+fn need(is_undelayed: bool) -> LimitNeed {
     LimitNeed {
         is_proved: true,
-        is_unqueued,
+        is_undelayed,
         patience: millis(2400),
     }
 }
@@ -156,7 +156,7 @@ fn delay_is_put_down_to_other_nodes_for_thirty_responses() {
 fn delay_stays_a_queue_while_another_node_has_quick_responses() {
     let mut active = begin(LimitPhase::Draining, None);
     let mut now = drain(&mut active, USUAL);
-    assert!(active.need(now).unwrap().is_unqueued);
+    assert!(active.need(now).unwrap().is_undelayed);
     for _ in 0..100 {
         active.follow(Some(need(true)), now);
         let request = active.send(FIRST, page(), now).unwrap();
@@ -167,7 +167,7 @@ fn delay_stays_a_queue_while_another_node_has_quick_responses() {
     assert_eq!(active.conclusion(now), None);
     assert_eq!(active.size([FIRST].into_iter()), 1);
     let own = active.need(now).unwrap();
-    assert!(!own.is_unqueued, "it does not repeat what others report");
+    assert!(!own.is_undelayed, "it does not repeat what others report");
 }
 
 #[test]

@@ -34,6 +34,9 @@ const ADAPTIVE_SPEEDUP: u64 = 4;
 /// The lowest cap: a request in flight for this share of the time.
 const CAP_MIN: f32 = 1.0 / 16.0;
 
+/// After others were held up, a cap rests at this share of what was too much.
+const CEILING_SHARE: f32 = 7.0 / 8.0;
+
 /// A delay divides a cap of one by this, because many nodes may have many times too much in flight.
 const BACK_OFF: f32 = 4.0;
 
@@ -56,7 +59,7 @@ pub(crate) struct Scarcity {
     pub(super) exempt: ClassSet,
     /// The classes that are known to take far longer than others, even if a backlog hides it.
     pub(super) costly: ClassSet,
-    /// The classes that may get pauses, because the adaptive limit has seen a quicker one.
+    /// The classes that may get pauses, because they could be the cause of a delay.
     pub(super) slower: ClassSet,
     /// Requests at backends that get no traffic. They may hang, but take no place from others.
     pub(super) stranded: u32,
@@ -139,6 +142,10 @@ impl Caps {
         self.by_key.get(&key).is_some_and(|cap| cap.is_contested)
     }
 
+    pub(super) fn is_any_contested(&self) -> bool {
+        self.by_key.values().any(|cap| cap.is_contested)
+    }
+
     /// Reports whether a client or URL class is holding up others with nearly all places.
     pub(super) fn is_monopoly(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
         self.is_contested(key) && self.has_nearly_all(key, loads)
@@ -154,10 +161,10 @@ impl Caps {
     ) {
         self.by_key.retain(|key, cap| {
             let may_pause = key.is_in(scarcity.slower);
-            if key.is_in(scarcity.exempt) {
-                may_pause && scarcity.is_delayed
+            if cap.has_pauses() {
+                may_pause || key.is_client()
             } else {
-                key.is_client() || may_pause || !cap.has_pauses()
+                may_pause && scarcity.is_delayed || !key.is_in(scarcity.exempt)
             }
         });
         let interval = now_micros.abs_diff(self.reviewed_micros);
@@ -240,7 +247,7 @@ impl Caps {
     }
 
     /// Returns the slowest URL classes that are in use, unless the requests of a costly `client` or
-    /// a paused one are far slower. The quickest class is never among them.
+    /// a paused one are far slower.
     fn costly_urls(&self, client: Option<KeyIndex>, scarcity: Scarcity) -> Vec<KeyIndex> {
         let costs = || self.costs.iter().map(|(key, cost)| (*key, *cost));
         let urls = || costs().filter(|(key, cost)| !key.is_client() && cost.in_flight > 1.0);
@@ -286,7 +293,9 @@ impl Caps {
             in_flight: urls.iter().map(|(_, url)| url.in_flight).sum::<f32>() - cost.in_flight,
             begun: (urls.iter().map(|(_, url)| url.begun).sum::<f32>() - cost.begun).max(0.0),
         };
+        // One slow request does not single out a client: a flood may have many addresses.
         (rest.begun > 2.0
+            && cost.begun > 1.0
             && cost.in_flight > 2.0 * second.in_flight
             && cost.duration() > COSTLY_FACTOR * rest.duration())
         .then_some(key)
@@ -357,7 +366,7 @@ impl Caps {
             return;
         }
         cap.in_flight_max = (held / 2).max(1) as f32;
-        cap.ceiling = cap.ceiling.max((held * 7 / 8) as f32);
+        cap.ceiling = cap.ceiling.max((held as f32 * CEILING_SHARE).floor());
         cap.total = self.total;
         cap.changed_micros = self.reviewed_micros;
         cap.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
@@ -389,7 +398,7 @@ impl Cap {
         self.rest_micros = self.rest_micros.max(REST_MICROS_MAX / 3);
         if !std::mem::replace(&mut self.is_untried, true) {
             let share = self.in_flight_max.min(1.0);
-            self.ceiling = (share * 7.0 / 8.0).max(CAP_MIN);
+            self.ceiling = (share * CEILING_SHARE).max(CAP_MIN);
             self.in_flight_max = (share / BACK_OFF).max(CAP_MIN);
         }
     }

@@ -443,6 +443,10 @@ impl<H> QueueScheduler<H> {
         !self.caps.is_empty()
     }
 
+    pub(crate) fn has_contested_cap(&self) -> bool {
+        self.caps.is_any_contested()
+    }
+
     pub(crate) fn is_capped(&self, claim: &Claim) -> bool {
         self.caps.is_reached(claim.key(), &self.loads)
             || self.caps.is_reached(claim.url(), &self.loads)

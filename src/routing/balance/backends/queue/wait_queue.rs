@@ -166,6 +166,11 @@ impl WaitQueue {
         self.has_caps() && self.lock().locks_out_others(claim)
     }
 
+    /// Returns whether any client or URL class is holding up others.
+    pub(crate) fn has_contested_cap(&self) -> bool {
+        self.has_caps() && self.lock().has_contested_cap()
+    }
+
     /// Returns whether clients with nothing in flight are held up.
     #[must_use]
     pub fn is_starving(&self) -> bool {
