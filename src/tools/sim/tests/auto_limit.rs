@@ -92,12 +92,81 @@ fn flood_is_held_back_by_more_nodes_than_there_are_workers() {
         ("url = 5, rate = 1, keys = 1, patience = '300ms'", "4s"),
         ("url = 0, rate = 3, keys = 1, patience = '30s'", "4s"),
         ("url = 5, rate = 12, keys = 500, patience = '30s'", "500ms"),
+        ("url = 5, rate = 1.5, keys = 500, patience = '30s'", "4s"),
     ] {
         for seed in 1..=3 {
             let served = served_by_four_workers(flood, cost, seed);
             assert!(served > 0.7, "{flood}, seed {seed}: {served}");
         }
     }
+}
+
+/// Runs pages beside other `kinds` and a `flood` that begins after a minute. Returns the share of
+/// the pages that are served from two minutes later.
+fn served_in_flood(site: &str, pages: &str, kinds: &str, flood: &str, seed: u64) -> f64 {
+    let scenario = load(&format!(
+        "warmup = '180s'\nduration = '120s'\n{site}\ngroup.requests_max = 'auto'\n\
+         traffic = {{ {pages}, kind = [{kinds}\n\
+           {{ name = 'flood', url = 5, at = '60s', measured = false, {flood} }},\n\
+         ] }}",
+    ));
+    run(&scenario, &weir(&scenario, "adaptive"), seed).availability()
+}
+
+fn work(mean: &str) -> String {
+    format!("work = {{ distribution = 'lognormal', mean = '{mean}', sigma = 0.3 }}")
+}
+
+fn site(nodes: u32, workers: u32, page: &str) -> String {
+    let backends = format!("backends = [{{ capacity = {workers}, discipline = 'queue' }}]");
+    format!("nodes.count = {nodes}\n{backends}\n{}", work(page))
+}
+
+/// The client leaves so soon that often none of its requests waits.
+#[test]
+#[ignore = "takes a while"]
+fn limit_lasts_as_long_as_a_flood_of_rare_slow_requests() {
+    let flood = format!("rate = 3, keys = 1, patience = '300ms', {}", work("2s"));
+    let site = site(1, 4, "200ms");
+    for seed in 1..=6 {
+        let served = served_in_flood(&site, "rate = 5, patience = '2s'", "", &flood, seed);
+        assert!(served > 0.85, "seed {seed}: {served}");
+    }
+}
+
+/// A queue loses these clients long before all their requests are late.
+#[test]
+#[ignore = "takes a while"]
+fn pages_that_take_much_of_the_patience_are_protected() {
+    let flood = format!("rate = 21, keys = 500, patience = '30s', {}", work("1s"));
+    let served = served_in_flood(
+        &site(1, 16, "400ms"),
+        "rate = 20, patience = '1s'",
+        "",
+        &flood,
+        1,
+    );
+    assert!(served > 0.8, "{served}");
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn slower_url_does_not_shield_a_flood_through_ten_nodes() {
+    let kinds = format!(
+        "{{ name = 'search', url = 5, rate = 0.8, lasts = '60s', measured = false, {} }},\n\
+         {{ name = 'reports', url = 6, rate = 0.2, patience = '30s', measured = false, {} }},",
+        work("1s"),
+        work("3s"),
+    );
+    let flood = format!("rate = 16, keys = 500, patience = '30s', {}", work("1s"));
+    let served = served_in_flood(
+        &site(10, 8, "80ms"),
+        "rate = 25, patience = '2s'",
+        &kinds,
+        &flood,
+        1,
+    );
+    assert!(served > 0.8, "{served}");
 }
 
 #[test]
@@ -162,7 +231,7 @@ fn nodes_do_not_keep_each_other_limited_while_a_database_is_slow() {
 #[test]
 #[ignore = "takes a while"]
 fn limit_adapts_to_a_database_that_has_slowed_during_a_flood() {
-    for (nodes, delay) in [(1, 600), (4, 600), (4, 1300)] {
+    for (nodes, delay) in [(1, 400), (1, 600), (4, 600), (4, 1300)] {
         let scenario = load(&format!(
             "warmup = '120s'\nduration = '60s'\nnodes.count = {nodes}\n\
              traffic = {{ rate = 30, patience = '2s', kind = [\n\

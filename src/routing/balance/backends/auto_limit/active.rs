@@ -12,11 +12,11 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::CappableClasses;
-use super::class_times::{ClassTimes, FAR_SLOWER};
+use super::class_times::ClassTimes;
+use super::classes::LimitedClasses;
 use super::detector::Evidence;
 use super::peers::{LimitNeed, PeerLimits, REPORT_INTERVAL};
 use super::window::{PendingRequest, Window};
-use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
@@ -51,8 +51,8 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// fill the windows meanwhile.
 const BYPASS_MEMORY: Duration = Duration::from_secs(30);
 
-/// By this factor, the time of a class is beyond what a changing queue explains.
-const CLEARLY_SLOWER: u32 = 2;
+/// A class is far slower than another if its requests take this many times as long.
+const FAR_SLOWER: u32 = 3;
 
 /// Windows of this mean size can hardly shrink any further.
 const SMALL_SIZE: usize = 3;
@@ -67,14 +67,10 @@ pub(super) struct ActiveLimit {
     deadline: Duration,
     /// When the waits were last more than brief.
     congested: Duration,
-    /// The classes that wait for the limit.
-    classes: ClassSet,
-    /// Those of them that have been late, and have had no prompt response since.
-    late: ClassSet,
-    /// Those that seem to have a way past the queue, such as a cache, and until when that counts.
+    classes: LimitedClasses,
+    /// The classes that seem to have a way past the queue, such as a cache, and until when that counts.
     /// Their responses acknowledge no earlier request.
     bypassing: (ClassSet, Duration),
-    times: [ClassTimes; CLASSES],
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
     others: Option<Window>,
@@ -129,16 +125,15 @@ impl ActiveLimit {
             usual[class.index()].is_none_or(|usual| late_after(usual) > evidence.delay)
         };
         let slow = ClassSet::ALL.iter().filter(may_hide_delay).collect();
+        let times = usual.map(|usual| ClassTimes::new(usual, now));
         let mut active = ActiveLimit {
             evidence,
             phase,
             began: now,
             deadline: now + DRAIN_MAX,
             congested: now,
-            classes: evidence.bypassing.union(slow),
-            late: ClassSet::default(),
+            classes: LimitedClasses::new(evidence.bypassing.union(slow), times, evidence.patience),
             bypassing: (evidence.bypassing, now + BYPASS_MEMORY),
-            times: usual.map(|usual| ClassTimes::new(usual, now)),
             windows: BTreeMap::new(),
             others: None,
             // So the requests of an earlier limit have lower numbers.
@@ -158,8 +153,9 @@ impl ActiveLimit {
         size: f32,
         now: Duration,
     ) -> ActiveLimit {
+        let times = [ClassTimes::new(None, now); CLASSES];
         ActiveLimit {
-            classes,
+            classes: LimitedClasses::new(classes, times, evidence.patience),
             others: Some(Window::resume(size)),
             deadline: now + IDLE_MAX,
             ..ActiveLimit::new(evidence, LimitPhase::Limiting, None, |_| None, now)
@@ -185,18 +181,18 @@ impl ActiveLimit {
         let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
         // A delay that matters to clients would not show in a slow class.
         let is_undelayed = |class| {
-            self.times(class).queued_for(now) < REPORT_INTERVAL
-                && self.usual_or_max(class) < self.evidence.patience / 4
+            self.classes[class].queued_for(now) < REPORT_INTERVAL
+                && self.classes.usual_or_max(class) < self.evidence.patience / 4
         };
         (is_own && now < self.deadline).then_some(LimitNeed {
             is_proved: self.is_proved() && is_quick,
-            is_undelayed: self.reference_class(now).is_some_and(is_undelayed),
+            is_undelayed: self.classes.reference(now).is_some_and(is_undelayed),
             patience: self.evidence.patience,
         })
     }
 
     pub(super) fn classes(&self) -> ClassSet {
-        self.classes
+        self.classes.all()
     }
 
     /// Returns the classes that need a backend with room. In a test these are all, because the
@@ -205,49 +201,32 @@ impl ActiveLimit {
         if self.phase == LimitPhase::Testing {
             ClassSet::ALL
         } else {
-            self.classes
+            self.classes.all()
         }
     }
 
     /// Returns the classes that may be what keeps the workers busy. Before the proof, caps are
     /// needed only in a cluster, where one slow request from each node can prevent the drain.
     pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
-        let quickest = self.quickest_class(now);
-        let others = || self.classes.iter().filter(|class| Some(*class) != quickest);
-        let slower = others().filter(|class| self.may_pause(*class)).collect();
-        if !self.is_proved() {
-            let is_delayed = self.is_shared_drain();
-            return is_delayed.then_some(CappableClasses {
-                slower,
-                is_delayed,
-                ..CappableClasses::default()
-            });
-        }
-        let others: ClassSet = others().collect();
-        let late = self.late.iter();
-        if let Some(base) = late.filter_map(|class| self.times(class).base()).min() {
-            for times in &mut self.times {
-                times.note_late_class(base, now);
-            }
-        }
-        let is_costly = |class: &UrlClass| self.times(*class).is_costly(self.is_shared(), now);
-        let costly: ClassSet = others.iter().filter(is_costly).collect();
-        let is_work = |class: &UrlClass| {
-            let base = self.times(*class).base();
-            base.is_some_and(|base| base < AbandonedWork::HELD_MAX)
+        let (cappable, is_delayed) = if self.is_proved() {
+            (
+                self.classes.cappable(self.is_shared(), now),
+                self.is_delayed(now),
+            )
+        } else if self.is_shared_drain() {
+            (CappableClasses::default(), true)
+        } else {
+            return None;
         };
-        let cappable = CappableClasses {
-            late: self.late,
-            costly,
-            working: costly.iter().filter(is_work).collect(),
-            slower,
-            is_delayed: self.is_delayed(now),
-        };
-        if cappable.is_delayed {
+        if is_delayed && self.is_proved() {
             self.note_waiting(true, now);
             self.note_harm(now);
         }
-        Some(cappable)
+        Some(CappableClasses {
+            slower: self.classes.possible_causes(now),
+            is_delayed,
+            ..cappable
+        })
     }
 
     /// Returns the sum of the windows of these backends.
@@ -270,16 +249,20 @@ impl ActiveLimit {
     }
 
     pub(super) fn add_late_classes(&mut self, classes: ClassSet) {
-        self.late = self.late.union(classes);
-        self.classes = self.classes.union(classes);
+        self.classes.add_late(classes);
+    }
+
+    /// Records which classes were nearly always prompt before the limit.
+    pub(super) fn set_reliable(&mut self, classes: ClassSet) {
+        self.classes.set_reliable(classes.with(self.evidence.class));
     }
 
     /// Records that a client has left early. Its class may be what fills the backends, and each of
     /// many nodes would have to wait for the whole backlog to see that it is late.
     pub(super) fn note_early_departure(&mut self, class: UrlClass) {
         // A quicker class may bypass the queue, and its responses would acknowledge the flood.
-        if self.is_shared_drain() && self.usual_or_max(class) >= self.evidence.usual {
-            self.classes = self.classes.with(class);
+        if self.is_shared_drain() && self.classes.usual_or_max(class) >= self.evidence.usual {
+            self.classes.add(ClassSet::default().with(class));
         }
     }
 
@@ -288,7 +271,7 @@ impl ActiveLimit {
     pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
         let known = self.bypassing(now);
         // Once for each recovery, because a class that hangs stays late.
-        if !known.contains(class) && self.times[class.index()].take_recovery() {
+        if !known.contains(class) && self.classes[class].take_recovery() {
             self.bypassing = (known.union(others), now + BYPASS_MEMORY);
         }
     }
@@ -310,7 +293,8 @@ impl ActiveLimit {
     }
 
     pub(super) fn has_room(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
-        let can_show_queue = || self.classes.contains(class) && self.quick_time(class).is_some();
+        let can_show_queue =
+            || self.classes.all().contains(class) && self.quick_time(class).is_some();
         // One slow request from each node of a cluster could keep the backend from draining.
         let has_joined = self.evidence.is_from_peer && !self.is_proved() && self.covers(backend);
         let is_reserved = self.tests(backend) || has_joined;
@@ -338,11 +322,11 @@ impl ActiveLimit {
         class: UrlClass,
         now: Duration,
     ) -> Option<SentRequest> {
-        if !self.classes.contains(class) {
+        if !self.classes.all().contains(class) {
             return None;
         }
         let is_proved = self.is_proved();
-        let times = *self.times(class);
+        let times = self.classes[class];
         let is_slow = |time: Duration| time.as_millis() >= POLL_MILLIS_MIN.into();
         // If the queue has shown in a slow class, such requests are the work itself.
         let may_be_poll = times.expected().is_some_and(is_slow) && !is_slow(self.evidence.usual);
@@ -402,7 +386,7 @@ impl ActiveLimit {
         {
             return self.withdraw(request, now);
         }
-        let usual = self.times(request.class).usual();
+        let usual = self.classes[request.class].usual();
         let is_prompt = usual.is_some_and(|usual| took <= late_after(usual));
         if !self.is_proved() {
             if !self.has_response() {
@@ -433,12 +417,10 @@ impl ActiveLimit {
         }
         self.end_check(request, now);
         if self.is_crowded() {
-            self.times[request.class.index()].correct_long_base(took);
+            self.classes[request.class].correct_long_base(took);
         }
-        self.times[request.class.index()].record_response(took, is_prompt, now);
-        if is_prompt {
-            self.late = self.late.without(request.class);
-        }
+        self.classes
+            .record_response(request.class, took, is_prompt, now);
         self.adjust(request, took, now);
     }
 
@@ -497,8 +479,8 @@ impl ActiveLimit {
 
     /// Records that another node has had a response without a delay.
     pub(super) fn note_undelayed_peer(&mut self, now: Duration) {
-        if let Some(class) = self.reference_class(now) {
-            self.times[class.index()].note_undelayed_peer(now);
+        if let Some(class) = self.classes.reference(now) {
+            self.classes[class].note_undelayed_peer(now);
         }
     }
 
@@ -543,60 +525,12 @@ impl ActiveLimit {
         self.is_shared() && self.phase == LimitPhase::Draining
     }
 
-    /// Returns the class whose responses have lately been the quickest, if that is certain. A queue
-    /// blurs the difference. So if this class is late, or a late one is usually quicker, the
-    /// difference must be clear, and the queue short enough for clients.
-    fn quickest_class(&self, now: Duration) -> Option<UrlClass> {
-        let best = |class: UrlClass| self.times(class).best_seconds(now);
-        let all = self
-            .classes
-            .iter()
-            .filter_map(|class| Some((class, best(class)?)));
-        let (quickest, least) = all.min_by(|one, other| one.1.total_cmp(&other.1))?;
-        let usual = self.usual_or_max(quickest);
-        let is_late = least > late_after(usual.min(DRAIN_MAX)).as_secs_f64();
-        let others = self.late.without(quickest).iter();
-        let mut rivals = others.filter(|other| is_late || self.usual_or_max(*other) < usual);
-        let bound = f64::from(CLEARLY_SLOWER) * least;
-        let is_slower = |rival| best(rival).is_some_and(|own| own > bound);
-        let is_useful = least < self.evidence.patience.as_secs_f64();
-        rivals
-            .all(|rival| is_useful && is_slower(rival))
-            .then_some(quickest)
-    }
-
-    /// Reports whether a class could be the cause of a delay. It cannot if it has had no response,
-    /// or has not become slow and is usually much quicker than another that is in use.
-    fn may_pause(&self, class: UrlClass) -> bool {
-        let is_slower = |other: UrlClass| {
-            self.times(other).has_responded()
-                && self.usual_or_max(other) / CLEARLY_SLOWER > self.usual_or_max(class)
-        };
-        let times = self.times(class);
-        times.has_responded() && (times.has_slowed() || !self.classes.iter().any(is_slower))
-    }
-
-    fn usual_or_max(&self, class: UrlClass) -> Duration {
-        self.times(class).usual().unwrap_or(Duration::MAX)
-    }
-
-    fn times(&self, class: UrlClass) -> &ClassTimes {
-        &self.times[class.index()]
-    }
-
     /// Reports whether a response would acknowledge the requests in a window long before they end.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
-        let expected = self.times(class).expected();
+        let expected = self.classes[class].expected();
         let both = self.windows.get(&backend).zip(expected);
         self.is_proved()
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
-    }
-
-    /// Returns the class by whose responses the queue of other nodes is judged. That is the
-    /// quickest, because any other may have become slow by itself.
-    fn reference_class(&self, now: Duration) -> Option<UrlClass> {
-        let usually_quickest = || self.late.iter().min_by_key(|late| self.usual_or_max(*late));
-        self.quickest_class(now).or_else(usually_quickest)
     }
 
     /// Reports whether requests seem to wait behind those of other nodes.
@@ -604,19 +538,19 @@ impl ActiveLimit {
         if !self.is_crowded() {
             return false;
         }
-        let Some(class) = self.reference_class(now) else {
+        let Some(class) = self.classes.reference(now) else {
             return false;
         };
-        let is_lasting = self.late.contains(class)
+        let is_lasting = self.classes.late().contains(class)
             && self.quick_time(class).is_some()
-            && self.times(class).queued_for(now) >= LASTING_DELAY;
+            && self.classes[class].queued_for(now) >= LASTING_DELAY;
         self.blames_other_nodes(class, now)
             && (is_lasting || self.slow_checks(now).any(|slow| slow == class))
     }
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
     fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
-        self.is_shared() && self.is_proved() && self.times(class).may_have_foreign_queue(now)
+        self.is_shared() && self.is_proved() && self.classes[class].may_have_foreign_queue(now)
     }
 
     fn has_response(&self) -> bool {
@@ -667,7 +601,8 @@ impl ActiveLimit {
         }
         let slow: ClassSet = checks().collect();
         let telling = self
-            .late
+            .classes
+            .late()
             .iter()
             .filter(|class| self.quick_time(*class).is_some());
         slow.iter().count() >= telling.count().min(VERDICT_LENGTH)
@@ -691,9 +626,7 @@ impl ActiveLimit {
     fn begin_limiting(&mut self, now: Duration) {
         self.phase = LimitPhase::Limiting;
         self.deadline = now + IDLE_MAX;
-        for times in &mut self.times {
-            times.restart_delay(now);
-        }
+        self.classes.restart_delays(now);
     }
 
     /// Acknowledges a request, and resizes the window of its backend.
@@ -709,7 +642,7 @@ impl ActiveLimit {
         };
         // The backends are slower only if no smaller window could make responses quicker.
         let may_rise = window.size(true) == 1 && !may_be_foreign;
-        let times = &mut self.times[request.class.index()];
+        let times = &mut self.classes[request.class];
         if request.met_no_queue {
             times.update_base(took, may_rise);
         }
@@ -717,7 +650,9 @@ impl ActiveLimit {
             return;
         };
         let lateness = took.div_duration_f32(self.evidence.time_max(base, window.size(true)));
-        if lateness > 1.0 || times.has_standing_delay(now) {
+        // In a cluster, this node would only make room for the others.
+        let must_measure = self.peers == 0 && times.has_standing_delay(now);
+        if lateness > 1.0 || must_measure {
             window.decrease(lateness, request.number, self.newest);
         } else if !is_delayed {
             window.increase(acknowledgement);
@@ -727,7 +662,7 @@ impl ActiveLimit {
     /// Returns the time within which a response shows that the delay has gone. `None` if the delay
     /// is too small to show in the response times of this class.
     fn quick_time(&self, class: UrlClass) -> Option<Duration> {
-        let times = self.times(class);
+        let times = self.classes[class];
         let (usual, delay) = (times.usual()?, self.evidence.delay);
         let mut time = 2 * usual + delay / 4;
         if self.is_proved()

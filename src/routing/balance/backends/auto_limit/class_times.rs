@@ -29,8 +29,11 @@ const ALWAYS_COSTLY_IN_CLUSTER: Duration = Duration::from_secs(3);
 /// When classes are compared, the time of a response counts double once it is this old.
 const DOUBLING_AGE: Duration = Duration::from_secs(16);
 
-/// A class is far slower than another if its requests take this many times as long.
-pub(super) const FAR_SLOWER: u32 = 3;
+/// A class suffers if this share of its latest responses came after clients give up.
+const TOO_LATE_SHARE: f32 = 0.1;
+
+/// A class is costly if its requests take this many times as long as those of one that suffers.
+const COSTLY_RATIO: u32 = 2;
 
 /// A class has become slow if even its best time is this many usual ones.
 const SLOWED_FACTOR: u32 = 4;
@@ -40,6 +43,8 @@ pub(super) struct ClassTimes {
     /// The time without a queue before the limit, and lately.
     usual: Option<Duration>,
     base: Option<Duration>,
+    /// The share of its latest responses that came after clients give up.
+    too_late_share: f32,
     /// True if a response was prompt under the limit, since the class was last all late.
     has_recovered: bool,
     /// Until when it may have a cap for the sake of a quicker class.
@@ -67,6 +72,7 @@ impl ClassTimes {
         ClassTimes {
             usual,
             base: usual,
+            too_late_share: 0.0,
             has_recovered: false,
             costly_end: None,
             undelayed: Duration::ZERO,
@@ -140,6 +146,18 @@ impl ClassTimes {
         }
     }
 
+    /// Compares a response with the `patience` of clients. If they wait only a little longer than
+    /// usual, a queue loses them without making the whole class late.
+    pub(super) fn compare_with_patience(&mut self, took: Duration, patience: Duration) {
+        let could_be_in_time = self.base.is_some_and(|base| base < patience / 2);
+        let is_too_late = could_be_in_time && took > patience;
+        self.too_late_share += (f32::from(is_too_late) - self.too_late_share) / 32.0;
+    }
+
+    pub(super) fn is_losing_clients(self) -> bool {
+        self.too_late_share > TOO_LATE_SHARE
+    }
+
     pub(super) fn has_responded(self) -> bool {
         self.best.is_some()
     }
@@ -190,7 +208,7 @@ impl ClassTimes {
 
     /// Records that a class with this base time is late, perhaps because of this one.
     pub(super) fn note_late_class(&mut self, base: Duration, now: Duration) {
-        if self.base.is_some_and(|own| own > FAR_SLOWER * base) {
+        if self.base.is_some_and(|own| own > COSTLY_RATIO * base) {
             self.costly_end = Some(now + COSTLY_MEMORY);
         }
     }

@@ -111,12 +111,7 @@ impl Evidence {
     /// window tolerates a longer queue, or the node with the lowest base would starve (Kumar et
     /// al., "Swift", 2020).
     pub(super) fn time_max(self, base: Duration, window: usize) -> Duration {
-        // Clients whose requests take a large part of their patience can spare less for a queue.
-        let spare = match self.patience.checked_sub(base) {
-            Some(rest) => rest.saturating_sub(2 * base).min(base),
-            None => base,
-        };
-        base + spare / 2 + self.patience.div_f32(4.0 * (window as f32).sqrt())
+        base * 3 / 2 + self.patience.div_f32(4.0 * (window as f32).sqrt())
     }
 }
 

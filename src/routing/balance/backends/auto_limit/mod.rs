@@ -11,6 +11,7 @@
 
 mod active;
 mod class_times;
+mod classes;
 mod detector;
 mod peers;
 mod state;

@@ -6,12 +6,15 @@
 //! A report is never enough to start a limit, because the path of another node may be what is slow.
 //! Windows are not shared: small ones grow by a larger share, so they even out.
 //!
-//! These rules apply only in a cluster. Each was measured when it was added, in generated floods
-//! through ten nodes. A run fails if the other clients get under half for more than 20 seconds.
+//! These rules apply only in a cluster. Each was measured on the code of the day when it was added,
+//! in generated floods through ten nodes. A run fails if the other clients get under half for more
+//! than 20 seconds. Points and percentages are those of their requests that were served.
 //!
 //! | rule | without it |
 //! |---|---|
-//! | nodes join, and stay | 20 percentage points fewer are served |
+//! | probes back off (on one node too) | 66 percentage points fewer are served |
+//! | the first response behind the backlog corrects the delay (likewise) | 40 points fewer |
+//! | nodes join, and stay | 20 points fewer |
 //! | they pause the cause of a delay | 7 points fewer |
 //! | they blame each other, and keep their base | 11 points fewer |
 //! | for 30 responses, and not only for 20 seconds | 10 of 147 runs fail instead of 4 |
@@ -23,6 +26,13 @@
 //! | only the quickest class shows a delay | polls keep honest slow URLs paused for minutes |
 //! | all that only while the windows are small | a slowdown of 300 ms keeps three nodes limited |
 //! | a class joins a drain when a client leaves | a flood that leaves at once can outlast it |
+//! | probes are rarer the more nodes there are | with four workers, 8 of 40 fail instead of 5 |
+//! | a pause outlasts the delay | a flood of 500 ms leaves 69 % instead of 79 |
+//! | a usually quicker class gets no pauses | the same flood leaves 43 % instead of 79 |
+//! | a costly class is a cause, even if it looks short | a flood that leaves early leaves 5 % |
+//! | only a reliable class shows a delay | polls keep the pages paused for good: 45 % instead of 90 |
+//! | and not one that has become slow by itself | the pages are paused for it: 62 % instead of 82 |
+//! | a long base time falls quickly | the flood looks like polls; 3 of 48 fail instead of 1 |
 //!
 //! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed
 //! instead of 1; blaming other nodes before the proof, which held requests back for longer when a
@@ -37,6 +47,9 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Two reports in a row may be lost.
 const VALID_FOR: Duration = Duration::from_millis(3500);
+
+/// More nodes are not counted, so that probes stay well within the time of a drain.
+const COUNT_MAX: u32 = 9;
 
 /// What a node reports to the others about a group, once a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +114,8 @@ impl PeerLimits {
     /// Returns about how many other nodes need the limit. Each reports that once a second.
     pub(super) fn count(&self, now: Duration) -> u32 {
         let [current, previous] = self.needs;
-        self.need(now).map_or(0, |_| current.max(previous))
+        self.need(now)
+            .map_or(0, |_| current.max(previous).min(COUNT_MAX))
     }
 
     /// Records that this node has refuted the limit. The others may take longer for that, and must

@@ -12,7 +12,7 @@ use super::ResponseWait;
 use super::active::{ActiveLimit, Conclusion, DRAIN_MAX};
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
-use crate::backends::judgement::{ClassSet, LATE_MIN};
+use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
 use crate::table::Group;
 
 /// The time between two tests.
@@ -214,6 +214,8 @@ impl LimitState {
         };
         let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
         active.add_late_classes(detector.late_classes(1));
+        let is_reliable = |class: &UrlClass| group.history().is_prompt(*class);
+        active.set_reliable(ClassSet::ALL.iter().filter(is_reliable).collect());
         self.activate(active);
         self.log_start(group);
     }

@@ -1,6 +1,7 @@
 //! The rules of the limit, one at a time. The scoreboard of the simulator shows what they gain.
 
 use super::detector::Detector;
+use super::peers::PeerLimits;
 use super::*;
 
 const USUAL: Duration = Duration::from_millis(100);
@@ -125,12 +126,28 @@ fn slow_responses_without_a_queue_refute_the_limit() {
     assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
 }
 
-/// Returns the need of a node that has the proof.
-fn need(is_undelayed: bool) -> LimitNeed {
-    LimitNeed {
-        is_proved: true,
-        is_undelayed,
+/// Returns the reports of this many nodes that need the limit.
+fn peers(count: u32, now: Duration) -> PeerLimits {
+    let need = LimitNeed {
+        is_proved: false,
+        is_undelayed: false,
         patience: millis(2400),
+    };
+    let mut peers = PeerLimits::default();
+    for _ in 0..count {
+        peers.receive(need, now);
+    }
+    peers
+}
+
+#[test]
+fn probes_of_a_drain_are_rarer_the_more_nodes_there_are() {
+    for (count, seconds) in [(0, 1), (2, 3), (1000, 10)] {
+        let mut active = begin(LimitPhase::Draining, None);
+        active.follow(&peers(count, Duration::ZERO), Duration::ZERO);
+        active.send(FIRST, page(), Duration::ZERO).unwrap();
+        assert_eq!(active.room(FIRST, millis(1000 * seconds - 1)), 0, "{count}");
+        assert_eq!(active.room(FIRST, millis(1000 * seconds)), 1, "{count}");
     }
 }
 
@@ -139,7 +156,7 @@ fn delay_is_put_down_to_other_nodes_for_thirty_responses() {
     for (is_shared, seconds) in [(false, 3), (true, 30)] {
         let mut active = begin(LimitPhase::Draining, None);
         let mut now = drain(&mut active, USUAL);
-        active.follow(is_shared.then_some(need(false)), now);
+        active.follow(&peers(is_shared.into(), now), now);
         for second in 0..seconds {
             assert_eq!(active.conclusion(now), None, "second {second}");
             let is_delayed = active.cappable(now).unwrap().is_delayed;
@@ -158,7 +175,8 @@ fn delay_stays_a_queue_while_another_node_has_quick_responses() {
     let mut now = drain(&mut active, USUAL);
     assert!(active.need(now).unwrap().is_undelayed);
     for _ in 0..100 {
-        active.follow(Some(need(true)), now);
+        active.follow(&peers(1, now), now);
+        active.note_undelayed_peer(now);
         let request = active.send(FIRST, page(), now).unwrap();
         now += millis(1000);
         active.record_response(request, millis(1000), now);

@@ -267,12 +267,15 @@ impl Caps {
             .fold(0.0, f32::max);
         let work = urls().filter(|(key, url)| is_work(*key, *url));
         let busiest = work.map(|(_, url)| url.in_flight).fold(0.0, f32::max);
-        let is_cause = |url: KeyCost| {
+        // If its clients leave early, the requests of a costly class look short here.
+        let is_cause = |key: KeyIndex, url: KeyCost| {
             url.duration() >= SLOWEST_SHARE * slowest
-                && (url.duration() > COSTLY_FACTOR * quickest || url.in_flight >= busiest)
+                && (url.duration() > COSTLY_FACTOR * quickest
+                    || url.in_flight >= busiest
+                    || key.is_in(scarcity.costly))
         };
         slower()
-            .filter_map(|(key, url)| is_cause(url).then_some(key))
+            .filter_map(|(key, url)| is_cause(key, url).then_some(key))
             .collect()
     }
 

@@ -1,0 +1,195 @@
+//! The URL classes that an active limit applies to, and how their times compare.
+
+use std::ops::{Index, IndexMut};
+use std::time::Duration;
+
+use super::CappableClasses;
+use super::active::DRAIN_MAX;
+use super::class_times::ClassTimes;
+use crate::backends::attempt::AbandonedWork;
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
+
+/// By this factor, the time of a class is beyond what a changing queue explains.
+const CLEARLY_SLOWER: u32 = 2;
+
+pub(super) struct LimitedClasses {
+    /// The classes that wait for the limit.
+    all: ClassSet,
+    /// Those of them that have been late, and have had no prompt response since.
+    late: ClassSet,
+    /// Those that can show a queue. Even working backends are often late with the others, such as
+    /// long polls.
+    reliable: ClassSet,
+    times: [ClassTimes; CLASSES],
+    /// How long clients wait before they give up.
+    patience: Duration,
+}
+
+impl LimitedClasses {
+    pub(super) fn new(all: ClassSet, times: [ClassTimes; CLASSES], patience: Duration) -> Self {
+        LimitedClasses {
+            all,
+            late: ClassSet::default(),
+            reliable: ClassSet::ALL,
+            times,
+            patience,
+        }
+    }
+
+    pub(super) fn all(&self) -> ClassSet {
+        self.all
+    }
+
+    pub(super) fn late(&self) -> ClassSet {
+        self.late
+    }
+
+    pub(super) fn add(&mut self, classes: ClassSet) {
+        self.all = self.all.union(classes);
+    }
+
+    pub(super) fn add_late(&mut self, classes: ClassSet) {
+        self.late = self.late.union(classes);
+        self.add(classes);
+    }
+
+    pub(super) fn set_reliable(&mut self, classes: ClassSet) {
+        self.reliable = classes;
+    }
+
+    /// Returns the usual time of a class. One that has none counts as the slowest.
+    pub(super) fn usual_or_max(&self, class: UrlClass) -> Duration {
+        self[class].usual().unwrap_or(Duration::MAX)
+    }
+
+    pub(super) fn record_response(
+        &mut self,
+        class: UrlClass,
+        took: Duration,
+        is_prompt: bool,
+        now: Duration,
+    ) {
+        let times = &mut self.times[class.index()];
+        if self.reliable.contains(class) {
+            times.compare_with_patience(took, self.patience);
+        }
+        times.record_response(took, is_prompt, now);
+        if is_prompt {
+            self.late = self.late.without(class);
+        }
+    }
+
+    /// Counts the length of all delays from now on.
+    pub(super) fn restart_delays(&mut self, now: Duration) {
+        for times in &mut self.times {
+            times.restart_delay(now);
+        }
+    }
+
+    /// Returns the classes that could be the cause of a delay in the backends.
+    pub(super) fn possible_causes(&self, now: Duration) -> ClassSet {
+        let others = self.except_quickest(now).iter();
+        others.filter(|class| self.may_be_cause(*class)).collect()
+    }
+
+    /// Returns the classes that may get a cap in the queue, but not those that may get pauses.
+    pub(super) fn cappable(&mut self, is_shared: bool, now: Duration) -> CappableClasses {
+        let suffers =
+            |class: &UrlClass| self.late.contains(*class) || self[*class].is_losing_clients();
+        let suffering = self.all.iter().filter(suffers);
+        if let Some(base) = suffering.filter_map(|class| self[class].base()).min() {
+            for times in &mut self.times {
+                times.note_late_class(base, now);
+            }
+        }
+        let is_costly = |class: &UrlClass| self[*class].is_costly(is_shared, now);
+        let costly: ClassSet = self.except_quickest(now).iter().filter(is_costly).collect();
+        let is_work = |class: &UrlClass| {
+            let base = self[*class].base();
+            base.is_some_and(|base| base < AbandonedWork::HELD_MAX)
+        };
+        CappableClasses {
+            late: self.late,
+            costly,
+            working: costly.iter().filter(is_work).collect(),
+            ..CappableClasses::default()
+        }
+    }
+
+    /// Returns the class by whose responses the queue of other nodes is judged. That is the
+    /// quickest, because any other may have become slow by itself. So may that one, if another is
+    /// about as quick, and not late.
+    pub(super) fn reference(&self, now: Duration) -> Option<UrlClass> {
+        let late = self.reliable_among(self.late);
+        let usually_quickest = || late.min_by_key(|class| self.usual_or_max(*class));
+        let quickest = self.quickest(now).or_else(usually_quickest)?;
+        let times = self[quickest];
+        let Some(least) = times.best_seconds(now).filter(|_| times.has_slowed()) else {
+            return Some(quickest);
+        };
+        let is_as_quick = |class: &UrlClass| {
+            let usual = self.usual_or_max(*class);
+            let bound = f64::from(CLEARLY_SLOWER) * least.min(usual.as_secs_f64());
+            let best = self[*class].best_seconds(now);
+            usual < self.patience / 2 && best.is_some_and(|best| best <= bound)
+        };
+        let other = self.reliable_among(self.all).find(is_as_quick);
+        other.or(Some(quickest))
+    }
+
+    /// Returns the class whose responses have lately been the quickest, if that is certain. A queue
+    /// blurs the difference. So if this class is late, or a late one is usually quicker, the
+    /// difference must be clear, and the queue short enough for clients.
+    fn quickest(&self, now: Duration) -> Option<UrlClass> {
+        let best = |class: UrlClass| self[class].best_seconds(now);
+        let reliable = self.reliable_among(self.all);
+        let all = reliable.filter_map(|class| Some((class, best(class)?)));
+        let (quickest, least) = all.min_by(|one, other| one.1.total_cmp(&other.1))?;
+        let usual = self.usual_or_max(quickest);
+        let is_late = least > late_after(usual.min(DRAIN_MAX)).as_secs_f64();
+        let others = self.late.without(quickest).iter();
+        let mut rivals = others.filter(|other| is_late || self.usual_or_max(*other) < usual);
+        let bound = f64::from(CLEARLY_SLOWER) * least;
+        let is_slower = |rival| best(rival).is_some_and(|own| own > bound);
+        let is_useful = least < self.patience.as_secs_f64();
+        rivals
+            .all(|rival| is_useful && is_slower(rival))
+            .then_some(quickest)
+    }
+
+    fn except_quickest(&self, now: Duration) -> ClassSet {
+        let quickest = self.quickest(now);
+        quickest.map_or(self.all, |class| self.all.without(class))
+    }
+
+    /// A class is no cause if it has had no response, or if it has not become slow and is one of
+    /// the usually quickest beside a slower one.
+    fn may_be_cause(&self, class: UrlClass) -> bool {
+        let responding = || self.all.iter().filter(|one| self[*one].has_responded());
+        let is_slower =
+            |one, other| self.usual_or_max(one) / CLEARLY_SLOWER > self.usual_or_max(other);
+        let is_among_quickest = || {
+            responding().any(|other| is_slower(other, class))
+                && !responding().any(|other| is_slower(class, other))
+        };
+        self[class].has_responded() && (self[class].has_slowed() || !is_among_quickest())
+    }
+
+    fn reliable_among(&self, classes: ClassSet) -> impl Iterator<Item = UrlClass> {
+        classes.iter().filter(|one| self.reliable.contains(*one))
+    }
+}
+
+impl Index<UrlClass> for LimitedClasses {
+    type Output = ClassTimes;
+
+    fn index(&self, class: UrlClass) -> &ClassTimes {
+        &self.times[class.index()]
+    }
+}
+
+impl IndexMut<UrlClass> for LimitedClasses {
+    fn index_mut(&mut self, class: UrlClass) -> &mut ClassTimes {
+        &mut self.times[class.index()]
+    }
+}
