@@ -1,8 +1,8 @@
 //! The active limit, from the evidence of a queue until it is refuted or no longer needed.
 //!
-//! From the first response until the queue is proved, the limit has a deadline that no traffic can
-//! extend. After that, a window stays small only while responses are later than those of a backend
-//! without a queue.
+//! From the first response until the queue is proved, the limit has a deadline that only a long
+//! backlog extends, while it shrinks. After that, a window stays small only while responses are
+//! later than those of a backend without a queue.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -68,8 +68,8 @@ pub(super) struct ActiveLimit {
     /// When the waits were last more than brief.
     congested: Duration,
     classes: LimitedClasses,
-    /// The classes that seem to have a way past the queue, such as a cache, and until when that counts.
-    /// Their responses acknowledge no earlier request.
+    /// The classes that seem to have a way past the queue, such as a cache, and until when that
+    /// counts. Their responses acknowledge no earlier request.
     bypassing: (ClassSet, Duration),
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
@@ -90,6 +90,8 @@ struct Proof {
     quick: usize,
     /// When the request was sent that has made these enough.
     sent: Option<Duration>,
+    /// The least that a response has taken before the proof.
+    least: Option<Duration>,
 }
 
 /// A request that was sent under the limit.
@@ -219,7 +221,6 @@ impl ActiveLimit {
             return None;
         };
         if is_delayed && self.is_proved() {
-            self.note_waiting(true, now);
             self.note_harm(now);
         }
         Some(CappableClasses {
@@ -334,9 +335,11 @@ impl ActiveLimit {
             Some(base) if !may_be_poll => base,
             _ => self.evidence.usual,
         };
-        // A probe every second from each of many nodes could be enough to keep the backend full.
+        // A probe every second from each of many nodes could be enough to keep a long queue full.
         let is_risky = may_be_poll || !is_proved || self.is_delayed(now);
         let nodes = if is_risky { self.peers + 1 } else { 1 };
+        let spacing =
+            (self.evidence.delay / 2).clamp(PROBE_INTERVAL_MIN, nodes * PROBE_INTERVAL_MIN);
         let window = match self.windows.entry(backend) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.others.clone()?),
@@ -347,7 +350,7 @@ impl ActiveLimit {
         let pending = PendingRequest {
             number: self.newest,
             expected: times.expected().unwrap_or_default(),
-            probe_interval: (nodes * PROBE_INTERVAL_MIN).max(2 * time),
+            probe_interval: spacing.max(2 * time),
         };
         window.push(pending, is_proved, now);
         let request = SentRequest {
@@ -397,8 +400,11 @@ impl ActiveLimit {
                 }
                 self.deadline = now + (3 * took).clamp(PROOF_TIME_MIN, DRAIN_MAX);
             }
-            if self.is_shared_drain() && self.is_draining(request.backend) {
-                // Other nodes may have begun later, and their slow requests have yet to get pauses.
+            let least = self.proof.least.get_or_insert(took);
+            let is_shrinking = took > PROOF_TIME_MIN && took < *least * 9 / 10;
+            *least = took.min(*least);
+            // Other nodes may have begun later, and their slow requests have yet to get pauses.
+            if is_shrinking || self.is_shared_drain() && self.is_draining(request.backend) {
                 self.deadline = now + DRAIN_MAX;
             }
             if self.is_draining(request.backend)
@@ -452,6 +458,7 @@ impl ActiveLimit {
 
     /// Records that slow requests hold up others, in the queue or in the backends.
     pub(super) fn note_harm(&mut self, now: Duration) {
+        self.congested = now;
         self.last_until(now + HARM_MEMORY);
     }
 
@@ -460,8 +467,10 @@ impl ActiveLimit {
     }
 
     /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
-    /// would serve nobody, and add to the backlog.
+    /// would serve nobody, and add to the backlog. Later the loss counts as a brief wait, because a
+    /// backend can be full again before its window is.
     pub(super) fn note_lost_client(&mut self, backend: BackendSlot, now: Duration) {
+        self.note_waiting(false, now);
         if self.phase == LimitPhase::Draining && self.covers(backend) && !self.has_response() {
             self.deadline = now + DRAIN_MAX;
         }
@@ -545,6 +554,7 @@ impl ActiveLimit {
             && self.quick_time(class).is_some()
             && self.classes[class].queued_for(now) >= LASTING_DELAY;
         self.blames_other_nodes(class, now)
+            && !self.classes.has_slowed_alone(class, now)
             && (is_lasting || self.slow_checks(now).any(|slow| slow == class))
     }
 

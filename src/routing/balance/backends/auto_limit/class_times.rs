@@ -14,8 +14,10 @@ const STANDING_DELAY: Duration = Duration::from_secs(10);
 /// backends have become slower.
 const FOREIGN_QUEUE_MIN: Duration = Duration::from_secs(20);
 
-/// Without enough responses, that is concluded after this time.
+/// Without enough responses, that is concluded after this time, or after this many response times.
+/// Each node needs several to find the cause, and its pauses then need several to have an effect.
 const FOREIGN_QUEUE_MAX: Duration = Duration::from_mins(1);
+const FOREIGN_QUEUE_ROUNDS: u32 = 10;
 
 /// For how long a class stays costly after a far quicker one was late. Its cap cures that class,
 /// and must not end at once for that reason.
@@ -63,8 +65,8 @@ pub(super) struct ClassTimes {
 struct OngoingDelay {
     began: Duration,
     responses: u32,
-    /// The time that the latest one took.
-    latest: Duration,
+    /// The time that the slowest took.
+    longest: Duration,
 }
 
 impl ClassTimes {
@@ -199,9 +201,9 @@ impl ClassTimes {
     /// Reports whether the delay is still recent enough to be the queue of other nodes.
     pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
         let time = if self.delay.responses < LASTING_RESPONSES {
-            FOREIGN_QUEUE_MAX
+            FOREIGN_QUEUE_MAX.max(FOREIGN_QUEUE_ROUNDS * self.delay.longest)
         } else {
-            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.latest)
+            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.longest)
         };
         now < self.delay.began + time
     }
@@ -229,12 +231,12 @@ impl OngoingDelay {
         OngoingDelay {
             began,
             responses: 0,
-            latest: Duration::ZERO,
+            longest: Duration::ZERO,
         }
     }
 
     fn add(&mut self, took: Duration) {
         self.responses = self.responses.saturating_add(1);
-        self.latest = took;
+        self.longest = self.longest.max(took);
     }
 }

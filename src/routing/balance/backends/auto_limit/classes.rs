@@ -117,24 +117,25 @@ impl LimitedClasses {
     }
 
     /// Returns the class by whose responses the queue of other nodes is judged. That is the
-    /// quickest, because any other may have become slow by itself. So may that one, if another is
-    /// about as quick, and not late.
+    /// quickest, because any other may have become slow by itself.
     pub(super) fn reference(&self, now: Duration) -> Option<UrlClass> {
         let late = self.reliable_among(self.late);
         let usually_quickest = || late.min_by_key(|class| self.usual_or_max(*class));
-        let quickest = self.quickest(now).or_else(usually_quickest)?;
-        let times = self[quickest];
-        let Some(least) = times.best_seconds(now).filter(|_| times.has_slowed()) else {
-            return Some(quickest);
+        self.quickest(now).or_else(usually_quickest)
+    }
+
+    /// Reports whether a class has become slow by itself: another is about as quick, and not late.
+    pub(super) fn has_slowed_alone(&self, class: UrlClass, now: Duration) -> bool {
+        let Some(own) = self[class].best_seconds(now) else {
+            return false;
         };
-        let is_as_quick = |class: &UrlClass| {
-            let usual = self.usual_or_max(*class);
-            let bound = f64::from(CLEARLY_SLOWER) * least.min(usual.as_secs_f64());
-            let best = self[*class].best_seconds(now);
+        let is_as_quick = |other: UrlClass| {
+            let usual = self.usual_or_max(other);
+            let bound = f64::from(CLEARLY_SLOWER) * own.min(usual.as_secs_f64());
+            let best = self[other].best_seconds(now);
             usual < self.patience / 2 && best.is_some_and(|best| best <= bound)
         };
-        let other = self.reliable_among(self.all).find(is_as_quick);
-        other.or(Some(quickest))
+        self[class].has_slowed() && self.reliable_among(self.all).any(is_as_quick)
     }
 
     /// Returns the class whose responses have lately been the quickest, if that is certain. A queue

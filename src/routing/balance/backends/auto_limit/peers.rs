@@ -30,8 +30,9 @@
 //! | a pause outlasts the delay | a flood of 500 ms leaves 69 % instead of 79 |
 //! | a usually quicker class gets no pauses | the same flood leaves 43 % instead of 79 |
 //! | a costly class is a cause, even if it looks short | a flood that leaves early leaves 5 % |
-//! | only a reliable class shows a delay | polls keep the pages paused for good: 45 % instead of 90 |
+//! | only a reliable class shows a delay | polls keep the pages paused: 45 % instead of 90 |
 //! | and not one that has become slow by itself | the pages are paused for it: 62 % instead of 82 |
+//! | long delays are blamed for longer | 4 of 24 of the hardest runs fail instead of 1 |
 //! | a long base time falls quickly | the flood looks like polls; 3 of 48 fail instead of 1 |
 //!
 //! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed

@@ -18,6 +18,9 @@ use crate::table::Group;
 /// The time between two tests.
 const TEST_PAUSE: Duration = Duration::from_secs(5);
 
+/// For this long after a limit has cured a queue, a sudden delay is probably that queue again.
+const RELAPSE_TIME: Duration = Duration::from_mins(1);
+
 #[derive(Default)]
 pub(super) struct LimitState {
     /// The time of the latest event.
@@ -27,6 +30,8 @@ pub(super) struct LimitState {
     active: Option<Box<ActiveLimit>>,
     peers: PeerLimits,
     next_test: Duration,
+    /// Until when a delay need not grow to start the limit.
+    relapse_end: Duration,
     /// By when the requests that had waited for the last limit were sent. They went out together,
     /// so their responses come in the order of their delays, which would look like a rise.
     released: Duration,
@@ -191,7 +196,7 @@ impl LimitState {
         // A backend that is silent while others respond is ejected instead.
         let is_silent = detector.is_unanswered(evidence.class)
             && group.history().silence(self.now.as_micros() as u64) >= DRAIN_MAX;
-        let must_drain = evidence.has_grown || is_silent;
+        let must_drain = evidence.has_grown || is_silent || self.now < self.relapse_end;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {
@@ -231,6 +236,13 @@ impl LimitState {
         if conclusion == Conclusion::Refuted {
             self.peers.note_refutation(self.now);
         }
+        // Backends that had only hung end a limit as recovered too, but without a grown delay.
+        let was_queue = conclusion == Conclusion::Recovered && active.evidence().has_grown;
+        self.relapse_end = if was_queue {
+            self.now + RELAPSE_TIME
+        } else {
+            Duration::ZERO
+        };
         self.detectors.clear();
         self.released = self.now + LATE_MIN;
         if let Some(name) = self.logged_as.take() {

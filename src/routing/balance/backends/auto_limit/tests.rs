@@ -143,7 +143,13 @@ fn peers(count: u32, now: Duration) -> PeerLimits {
 #[test]
 fn probes_of_a_drain_are_rarer_the_more_nodes_there_are() {
     for (count, seconds) in [(0, 1), (2, 3), (1000, 10)] {
-        let mut active = begin(LimitPhase::Draining, None);
+        let evidence = Evidence {
+            delay: millis(40_000),
+            ..begin(LimitPhase::Draining, None).evidence()
+        };
+        let usual = |_| Some(USUAL);
+        let mut active =
+            ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
         active.follow(&peers(count, Duration::ZERO), Duration::ZERO);
         active.send(FIRST, page(), Duration::ZERO).unwrap();
         assert_eq!(active.room(FIRST, millis(1000 * seconds - 1)), 0, "{count}");

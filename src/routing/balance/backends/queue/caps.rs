@@ -296,9 +296,7 @@ impl Caps {
             in_flight: urls.iter().map(|(_, url)| url.in_flight).sum::<f32>() - cost.in_flight,
             begun: (urls.iter().map(|(_, url)| url.begun).sum::<f32>() - cost.begun).max(0.0),
         };
-        // One slow request does not single out a client: a flood may have many addresses.
         (rest.begun > 2.0
-            && cost.begun > 1.0
             && cost.in_flight > 2.0 * second.in_flight
             && cost.duration() > COSTLY_FACTOR * rest.duration())
         .then_some(key)
