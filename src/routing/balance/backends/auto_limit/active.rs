@@ -90,7 +90,7 @@ struct Proof {
     quick: usize,
     /// When the request was sent that has made these enough.
     sent: Option<Duration>,
-    /// The least that a response has taken before the proof.
+    /// The time of the first response, or of the latest that has shown a shrinking backlog.
     least: Option<Duration>,
 }
 
@@ -282,6 +282,11 @@ impl ActiveLimit {
         self.phase == LimitPhase::Testing && self.covers(backend)
     }
 
+    /// Reports whether a new request would wait behind earlier ones, or those of other nodes.
+    pub(super) fn is_behind_backlog(&self, backend: BackendSlot, now: Duration) -> bool {
+        self.is_draining(backend) || self.is_delayed(now)
+    }
+
     /// Reports whether a backend may still work on the requests from before the limit.
     pub(super) fn is_draining(&self, backend: BackendSlot) -> bool {
         self.covers(backend) && !self.windows.get(&backend).is_some_and(Window::is_drained)
@@ -402,7 +407,9 @@ impl ActiveLimit {
             }
             let least = self.proof.least.get_or_insert(took);
             let is_shrinking = took > PROOF_TIME_MIN && took < *least * 9 / 10;
-            *least = took.min(*least);
+            if is_shrinking {
+                *least = took;
+            }
             // Other nodes may have begun later, and their slow requests have yet to get pauses.
             if is_shrinking || self.is_shared_drain() && self.is_draining(request.backend) {
                 self.deadline = now + DRAIN_MAX;

@@ -198,6 +198,13 @@ impl Detector {
         Some(self.streaks.get(&class)?.sent)
     }
 
+    /// Reports whether a class is late, but has had responses meanwhile.
+    pub(super) fn has_late_responses(&self, class: UrlClass) -> bool {
+        self.streaks
+            .get(&class)
+            .is_some_and(|streak| streak.has_responses)
+    }
+
     /// Reports whether the responses to abandoned requests could show a growing delay.
     pub(super) fn awaits_responses(&self) -> bool {
         let mut streaks = self.streaks.values();

@@ -317,7 +317,7 @@ impl AutoLimit {
         let active = state.active_mut()?;
         Some(LimitSlot {
             request: Some(active.send(backend, class, now)?),
-            is_behind_backlog: active.is_draining(backend),
+            is_behind_backlog: active.is_behind_backlog(backend, now),
             limit: Arc::clone(self),
         })
     }

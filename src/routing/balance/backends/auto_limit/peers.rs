@@ -33,6 +33,7 @@
 //! | only a reliable class shows a delay | polls keep the pages paused: 45 % instead of 90 |
 //! | and not one that has become slow by itself | the pages are paused for it: 62 % instead of 82 |
 //! | long delays are blamed for longer | 4 of 24 of the hardest runs fail instead of 1 |
+//! | abandoned requests are awaited during a delay | 2 of 60 of those fail instead of none |
 //! | a long base time falls quickly | the flood looks like polls; 3 of 48 fail instead of 1 |
 //!
 //! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed

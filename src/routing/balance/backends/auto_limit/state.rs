@@ -190,18 +190,24 @@ impl LimitState {
         };
         let own = detector.evidence();
         let confirmed = || detector.confirm(self.peers.need(self.now)?, sample.class);
-        let Some(evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {
+        let Some(mut evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {
             return;
         };
         // A backend that is silent while others respond is ejected instead.
         let is_silent = detector.is_unanswered(evidence.class)
             && group.history().silence(self.now.as_micros() as u64) >= DRAIN_MAX;
-        let must_drain = evidence.has_grown || is_silent || self.now < self.relapse_end;
+        // A queue that was just cured, or a flood that has moved on to another backend, need not
+        // be seen to grow again.
+        let is_limiting = self
+            .active()
+            .is_some_and(|active| active.phase() == LimitPhase::Limiting);
+        evidence.has_grown |= (is_limiting || self.now < self.relapse_end)
+            && detector.has_late_responses(evidence.class);
+        let must_drain = evidence.has_grown || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {
-                // A flood moves on when its backend is ejected for it.
-                if must_drain || active.phase() == LimitPhase::Limiting {
+                if must_drain {
                     active.cover(scope);
                 }
                 return self.log_start(group);
