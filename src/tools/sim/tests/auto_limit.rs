@@ -169,6 +169,35 @@ fn slower_url_does_not_shield_a_flood_through_ten_nodes() {
     assert!(served > 0.8, "{served}");
 }
 
+/// The database stays slower, which delays the quick URL by far more than its usual time.
+#[test]
+#[ignore = "takes a while"]
+fn pages_are_not_paused_for_a_slower_database_after_a_flood() {
+    let site = site(5, 16, "300ms") + "\nfailure = [{ kind = 'delay', by = '300ms', at = '45s' }]";
+    let quick = format!("{{ name = 'quick', url = 4, rate = 5, {} }},", work("30ms"));
+    let flood = format!("rate = 16, keys = 1, lasts = '50s', {}", work("1s"));
+    let served = served_in_flood(&site, "rate = 16, patience = '2s'", &quick, &flood, 1);
+    assert!(served > 0.9, "{served}");
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn backend_that_hangs_soon_after_a_flood_is_ejected_and_not_drained() {
+    let scenario = load(&format!(
+        "warmup = '165s'\nduration = '40s'\n{}\ngroup.requests_max = 'auto'\n\
+         traffic = {{ rate = 40, patience = '2s', kind = [\n\
+           {{ name = 'flood', url = 5, rate = 32, at = '60s', lasts = '40s', keys = 1, \
+              measured = false, {} }},\n\
+         ] }}\n\
+         backends = [{{ count = 2, capacity = 16, discipline = 'queue' }}]\n\
+         failure = [{{ kind = 'delay', backend = 0, by = '60s', at = '150s', lasts = '5s' }}]",
+        work("100ms"),
+        work("1s"),
+    ));
+    let served = run(&scenario, &weir(&scenario, "maglev"), 1).availability();
+    assert!(served > 0.9, "{served}");
+}
+
 #[test]
 #[ignore = "takes a while"]
 fn slow_reports_and_long_polls_are_served_after_a_flood_through_three_nodes() {

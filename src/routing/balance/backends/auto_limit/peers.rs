@@ -34,6 +34,7 @@
 //! | and not one that has become slow by itself | the pages are paused for it: 62 % instead of 82 |
 //! | long delays are blamed for longer | 4 of 24 of the hardest runs fail instead of 1 |
 //! | abandoned requests are awaited during a delay | 2 of 60 of those fail instead of none |
+//! | polls do not count as the slowest requests | beside them, 4 of 40 runs serve half or less |
 //! | a long base time falls quickly | the flood looks like polls; 3 of 48 fail instead of 1 |
 //!
 //! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed

@@ -262,7 +262,13 @@ impl Caps {
         let is_suspect =
             |key: KeyIndex| key.is_client() && (client == Some(key) || self.is_paused(key));
         let suspects = slower().chain(costs().filter(|(key, _)| is_suspect(*key)));
+        // Pausing polls frees no worker, so they must not draw the blame away from a flood.
+        let may_be_polls = |key: KeyIndex, cost: KeyCost| {
+            let is_busy_client = key.is_client() && cost.begun > 1.0;
+            !is_busy_client && cost.duration() >= quickest + POLL_REVIEWS / 2.0
+        };
         let slowest = suspects
+            .filter(|(key, cost)| !may_be_polls(*key, *cost))
             .map(|(_, cost)| cost.duration())
             .fold(0.0, f32::max);
         let work = urls().filter(|(key, url)| is_work(*key, *url));
