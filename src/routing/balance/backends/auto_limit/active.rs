@@ -507,6 +507,12 @@ impl ActiveLimit {
         self.is_shared() && sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
     }
 
+    /// Reports whether it began with a growing delay, which has gone.
+    pub(super) fn has_cured_queue(&self, now: Duration) -> bool {
+        let reference = self.classes.reference(now);
+        self.evidence.has_grown && !reference.is_some_and(|class| self.classes[class].has_slowed())
+    }
+
     pub(super) fn cancel(&mut self) {
         self.deadline = Duration::ZERO;
     }
@@ -617,11 +623,10 @@ impl ActiveLimit {
             return false;
         }
         let slow: ClassSet = checks().collect();
-        let telling = self
-            .classes
-            .late()
-            .iter()
-            .filter(|class| self.quick_time(*class).is_some());
+        // The class of a flood that has ended will never show anything.
+        let is_in_use = |class| !self.is_proved() || self.classes[class].silence(now) < HARM_MEMORY;
+        let late = self.classes.late().iter();
+        let telling = late.filter(|class| self.quick_time(*class).is_some() && is_in_use(*class));
         slow.iter().count() >= telling.count().min(VERDICT_LENGTH)
     }
 

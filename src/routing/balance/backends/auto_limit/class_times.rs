@@ -51,6 +51,8 @@ pub(super) struct ClassTimes {
     has_recovered: bool,
     /// Until when it may have a cap for the sake of a quicker class.
     costly_end: Option<Duration>,
+    /// When it last had a response, or the limit began.
+    responded: Duration,
     /// When a response last took about the usual time.
     undelayed: Duration,
     /// The responses since one took about the usual time, and about the base time.
@@ -77,6 +79,7 @@ impl ClassTimes {
             too_late_share: 0.0,
             has_recovered: false,
             costly_end: None,
+            responded: now,
             undelayed: Duration::ZERO,
             delay: OngoingDelay::new(now),
             above_base: OngoingDelay::new(now),
@@ -115,6 +118,7 @@ impl ClassTimes {
         // Quicker responses acknowledge most slow requests, so `update_base` may not see one.
         let base = *self.base.get_or_insert(took);
         self.has_recovered |= is_prompt;
+        self.responded = now;
         let is_about = |time: Duration| took <= time * 3 / 2;
         if is_about(base) {
             self.above_base = OngoingDelay::new(now);
@@ -158,6 +162,10 @@ impl ClassTimes {
 
     pub(super) fn is_losing_clients(self) -> bool {
         self.too_late_share > TOO_LATE_SHARE
+    }
+
+    pub(super) fn silence(self, now: Duration) -> Duration {
+        now.saturating_sub(self.responded)
     }
 
     pub(super) fn has_responded(self) -> bool {

@@ -242,8 +242,7 @@ impl LimitState {
         if conclusion == Conclusion::Refuted {
             self.peers.note_refutation(self.now);
         }
-        // Backends that had only hung end a limit as recovered too, but without a grown delay.
-        let was_queue = conclusion == Conclusion::Recovered && active.evidence().has_grown;
+        let was_queue = conclusion == Conclusion::Recovered && active.has_cured_queue(self.now);
         self.relapse_end = if was_queue {
             self.now + RELAPSE_TIME
         } else {
