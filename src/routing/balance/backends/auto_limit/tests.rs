@@ -150,6 +150,7 @@ fn probes_of_a_drain_are_rarer_the_more_nodes_there_are() {
         let usual = |_| Some(USUAL);
         let mut active =
             ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
+        active.add_late_classes(ClassSet::ALL);
         active.follow(&peers(count, Duration::ZERO), Duration::ZERO);
         active.send(FIRST, page(), Duration::ZERO).unwrap();
         assert_eq!(active.room(FIRST, millis(1000 * seconds - 1)), 0, "{count}");
