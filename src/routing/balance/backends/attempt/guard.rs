@@ -302,7 +302,9 @@ impl HeldClaim {
         let is_throttled = group.throttles(profile);
         if is_throttled && let Some(profile) = profile {
             let backend = group.backends()[backend.index()].slot;
-            self.slot = group.auto_limit().take_slot(backend, profile.class);
+            self.slot = group
+                .auto_limit()
+                .take_slot(backend, profile.class, self.claim);
         }
         let bypasses_limit = !is_throttled
             && !group.throttled_classes().is_empty()

@@ -4,14 +4,13 @@
 //! backlog extends, while it shrinks. After that, a window stays small only while responses are
 //! later than those of a backend without a queue.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
-use super::CappableClasses;
 use super::class_times::ClassTimes;
 use super::classes::LimitedClasses;
 use super::detector::Evidence;
@@ -20,6 +19,8 @@ use super::window::{PendingRequest, Window};
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
+use crate::backends::queue::caps::Pressure;
+use crate::backends::queue::causes::WorkSample;
 
 /// How long a response from behind a backlog is awaited.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
@@ -74,6 +75,8 @@ pub(super) struct ActiveLimit {
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
     others: Option<Window>,
+    /// The backends that have lost their windows, because they are slow without a queue.
+    released: BTreeSet<BackendSlot>,
     /// The number of the newest request.
     newest: u64,
     /// The requests that have met no queue since the last quick response, with the time from which
@@ -101,6 +104,7 @@ pub(super) struct SentRequest {
     class: UrlClass,
     number: u64,
     met_no_queue: bool,
+    sent: Duration,
 }
 
 /// Why a limit is over.
@@ -138,6 +142,7 @@ impl ActiveLimit {
             bypassing: (evidence.bypassing, now + BYPASS_MEMORY),
             windows: BTreeMap::new(),
             others: None,
+            released: BTreeSet::new(),
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
             checks: Vec::new(),
@@ -207,27 +212,32 @@ impl ActiveLimit {
         }
     }
 
-    /// Returns the classes that may be what keeps the workers busy. Before the proof, caps are
+    /// Returns the state of the backends, if the limit uses caps. Before the proof, those are
     /// needed only in a cluster, where one slow request from each node can prevent the drain.
-    pub(super) fn cappable(&mut self, now: Duration) -> Option<CappableClasses> {
-        let (cappable, is_delayed) = if self.is_proved() {
-            (
-                self.classes.cappable(self.is_shared(), now),
-                self.is_delayed(now),
-            )
-        } else if self.is_shared_drain() {
-            (CappableClasses::default(), true)
-        } else {
-            return None;
-        };
+    pub(super) fn pressure(&mut self, now: Duration) -> Option<Pressure> {
+        let is_delayed = self.is_shared_drain() || self.is_delayed(now);
         if is_delayed && self.is_proved() {
             self.note_harm(now);
         }
-        Some(CappableClasses {
-            slower: self.classes.possible_causes(now),
+        let reference = self.classes.reference(now);
+        (self.is_proved() || is_delayed).then_some(Pressure {
+            is_late: reference.is_some_and(|class| self.classes[class].is_too_late(now)),
             is_delayed,
-            ..cappable
         })
+    }
+
+    /// Returns what a request that has ended shows about its work.
+    pub(super) fn work_sample(
+        &self,
+        request: SentRequest,
+        took: Option<Duration>,
+        now: Duration,
+    ) -> WorkSample {
+        WorkSample {
+            took: took.unwrap_or(now.saturating_sub(request.sent)),
+            usual: self.classes[request.class].usual(),
+            has_response: took.is_some(),
+        }
     }
 
     /// Returns the sum of the windows of these backends.
@@ -247,6 +257,22 @@ impl ActiveLimit {
             }
             None => _ = self.others.get_or_insert(Window::new(INITIAL_SIZE)),
         }
+    }
+
+    /// Ends the limit for a backend that has become slower, if it has its own clients. The others
+    /// keep the base times low, so its window would never grow. Returns true if it has done so.
+    pub(super) fn release_if_slower(&mut self, backend: BackendSlot, now: Duration) -> bool {
+        let window = self.windows.get(&backend);
+        let is_slower = self.others.is_none() && window.is_some_and(|one| one.is_in_vain(now));
+        if is_slower {
+            self.windows.remove(&backend);
+            self.released.insert(backend);
+        }
+        is_slower
+    }
+
+    pub(super) fn has_released(&self, backend: BackendSlot) -> bool {
+        self.released.contains(&backend)
     }
 
     pub(super) fn add_late_classes(&mut self, classes: ClassSet) {
@@ -363,6 +389,7 @@ impl ActiveLimit {
             class,
             number: self.newest,
             met_no_queue,
+            sent: now,
         };
         if met_no_queue && let Some(time) = self.quick_time(class) {
             // Other nodes may have begun to drain later, so their backlog needs more time.
@@ -429,9 +456,6 @@ impl ActiveLimit {
             self.count_quick(now.saturating_sub(took), now);
         }
         self.end_check(request, now);
-        if self.is_crowded() {
-            self.classes[request.class].correct_long_base(took);
-        }
         self.classes
             .record_response(request.class, took, is_prompt, now);
         self.adjust(request, took, now);
@@ -510,7 +534,8 @@ impl ActiveLimit {
     /// Reports whether it began with a growing delay, which has gone.
     pub(super) fn has_cured_queue(&self, now: Duration) -> bool {
         let reference = self.classes.reference(now);
-        self.evidence.has_grown && !reference.is_some_and(|class| self.classes[class].has_slowed())
+        let has_slowed = reference.is_some_and(|class| self.classes[class].has_slowed());
+        self.evidence.has_grown && !has_slowed && self.released.is_empty()
     }
 
     pub(super) fn cancel(&mut self) {
@@ -665,15 +690,22 @@ impl ActiveLimit {
         // The backends are slower only if no smaller window could make responses quicker.
         let may_rise = window.size(true) == 1 && !may_be_foreign;
         let times = &mut self.classes[request.class];
+        let patience = self.evidence.patience;
+        if is_proved && let Some(usual) = times.usual().filter(|usual| *usual < patience / 2) {
+            window.note_time(took, usual + patience / 8, now);
+        }
         if request.met_no_queue {
             times.update_base(took, may_rise);
         }
-        let (true, Some(base)) = (is_proved, times.base()) else {
+        let Some(base) = times.base().filter(|_| is_proved) else {
             return;
         };
         let lateness = took.div_duration_f32(self.evidence.time_max(base, window.size(true)));
         // In a cluster, this node would only make room for the others.
         let must_measure = self.peers == 0 && times.has_standing_delay(now);
+        if lateness > 1.0 {
+            times.note_too_late(now);
+        }
         if lateness > 1.0 || must_measure {
             window.decrease(lateness, request.number, self.newest);
         } else if !is_delayed {

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use crate::backends::attempt::AbandonedWork;
-
 /// This many slow responses in a row are no chance.
 const LASTING_RESPONSES: u32 = 30;
 
@@ -19,23 +17,11 @@ const FOREIGN_QUEUE_MIN: Duration = Duration::from_secs(20);
 const FOREIGN_QUEUE_MAX: Duration = Duration::from_mins(1);
 const FOREIGN_QUEUE_ROUNDS: u32 = 10;
 
-/// For how long a class stays costly after a far quicker one was late. Its cap cures that class,
-/// and must not end at once for that reason.
-const COSTLY_MEMORY: Duration = Duration::from_secs(15);
-
-/// A class that takes longer stays costly. If its cap ended, enough of the waiting requests would
-/// be sent to block all workers several times over. In a cluster, each node would send them.
-const ALWAYS_COSTLY: Duration = Duration::from_secs(5);
-const ALWAYS_COSTLY_IN_CLUSTER: Duration = Duration::from_secs(3);
+/// Late responses lower the caps for this long, which is until their next review.
+const LATE_MEMORY: Duration = Duration::from_millis(500);
 
 /// When classes are compared, the time of a response counts double once it is this old.
 const DOUBLING_AGE: Duration = Duration::from_secs(16);
-
-/// A class suffers if this share of its latest responses came after clients give up.
-const TOO_LATE_SHARE: f32 = 0.1;
-
-/// A class is costly if its requests take this many times as long as those of one that suffers.
-const COSTLY_RATIO: u32 = 2;
 
 /// A class has become slow if even its best time is this many usual ones.
 const SLOWED_FACTOR: u32 = 4;
@@ -45,12 +31,10 @@ pub(super) struct ClassTimes {
     /// The time without a queue before the limit, and lately.
     usual: Option<Duration>,
     base: Option<Duration>,
-    /// The share of its latest responses that came after clients give up.
-    too_late_share: f32,
     /// True if a response was prompt under the limit, since the class was last all late.
     has_recovered: bool,
-    /// Until when it may have a cap for the sake of a quicker class.
-    costly_end: Option<Duration>,
+    /// Until when its responses count as later than clients tolerate.
+    late_end: Duration,
     /// When it last had a response, or the limit began.
     responded: Duration,
     /// When a response last took about the usual time.
@@ -64,7 +48,7 @@ pub(super) struct ClassTimes {
 
 /// A run of slow responses.
 #[derive(Clone, Copy)]
-struct OngoingDelay {
+pub(super) struct OngoingDelay {
     began: Duration,
     responses: u32,
     /// The time that the slowest took.
@@ -76,9 +60,8 @@ impl ClassTimes {
         ClassTimes {
             usual,
             base: usual,
-            too_late_share: 0.0,
             has_recovered: false,
-            costly_end: None,
+            late_end: Duration::ZERO,
             responded: now,
             undelayed: Duration::ZERO,
             delay: OngoingDelay::new(now),
@@ -144,32 +127,20 @@ impl ClassTimes {
         };
     }
 
-    /// Lowers a base time that is as long as a poll. It may have been learned behind a backlog, and
-    /// in a cluster, a slow request hardly ever meets no queue.
-    pub(super) fn correct_long_base(&mut self, took: Duration) {
-        if let Some(base) = self.base.filter(|base| *base >= AbandonedWork::HELD_MAX) {
-            self.base = Some(took.clamp(base / 2, base));
+    /// Records that a response has taken longer than clients tolerate.
+    pub(super) fn note_too_late(&mut self, now: Duration) {
+        // The first may be chance.
+        if self.above_base.responses > 1 {
+            self.late_end = now + LATE_MEMORY;
         }
     }
 
-    /// Compares a response with the `patience` of clients. If they wait only a little longer than
-    /// usual, a queue loses them without making the whole class late.
-    pub(super) fn compare_with_patience(&mut self, took: Duration, patience: Duration) {
-        let could_be_in_time = self.base.is_some_and(|base| base < patience / 2);
-        let is_too_late = could_be_in_time && took > patience;
-        self.too_late_share += (f32::from(is_too_late) - self.too_late_share) / 32.0;
-    }
-
-    pub(super) fn is_losing_clients(self) -> bool {
-        self.too_late_share > TOO_LATE_SHARE
+    pub(super) fn is_too_late(self, now: Duration) -> bool {
+        now < self.late_end
     }
 
     pub(super) fn silence(self, now: Duration) -> Duration {
         now.saturating_sub(self.responded)
-    }
-
-    pub(super) fn has_responded(self) -> bool {
-        self.best.is_some()
     }
 
     /// Reports whether even its best response was far slower than usual, or nothing is usual.
@@ -208,34 +179,22 @@ impl ClassTimes {
 
     /// Reports whether the delay is still recent enough to be the queue of other nodes.
     pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
-        let time = if self.delay.responses < LASTING_RESPONSES {
-            FOREIGN_QUEUE_MAX.max(FOREIGN_QUEUE_ROUNDS * self.delay.longest)
-        } else {
-            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.delay.longest)
-        };
-        now < self.delay.began + time
-    }
-
-    /// Records that a class with this base time is late, perhaps because of this one.
-    pub(super) fn note_late_class(&mut self, base: Duration, now: Duration) {
-        if self.base.is_some_and(|own| own > COSTLY_RATIO * base) {
-            self.costly_end = Some(now + COSTLY_MEMORY);
-        }
-    }
-
-    pub(super) fn is_costly(self, is_shared: bool, now: Duration) -> bool {
-        let long = if is_shared {
-            ALWAYS_COSTLY_IN_CLUSTER
-        } else {
-            ALWAYS_COSTLY
-        };
-        self.costly_end
-            .is_some_and(|end| now < end || self.base > Some(long))
+        !self.delay.has_outlasted_queue(now)
     }
 }
 
 impl OngoingDelay {
-    fn new(began: Duration) -> OngoingDelay {
+    /// Reports whether a queue would have gone by now, even that of other nodes.
+    pub(super) fn has_outlasted_queue(self, now: Duration) -> bool {
+        let time = if self.responses < LASTING_RESPONSES {
+            FOREIGN_QUEUE_MAX.max(FOREIGN_QUEUE_ROUNDS * self.longest)
+        } else {
+            FOREIGN_QUEUE_MAX.min(FOREIGN_QUEUE_MIN + 3 * self.longest)
+        };
+        now >= self.began + time
+    }
+
+    pub(super) fn new(began: Duration) -> OngoingDelay {
         OngoingDelay {
             began,
             responses: 0,
@@ -243,7 +202,7 @@ impl OngoingDelay {
         }
     }
 
-    fn add(&mut self, took: Duration) {
+    pub(super) fn add(&mut self, took: Duration) {
         self.responses = self.responses.saturating_add(1);
         self.longest = self.longest.max(took);
     }

@@ -3,10 +3,8 @@
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
-use super::CappableClasses;
 use super::active::DRAIN_MAX;
 use super::class_times::ClassTimes;
-use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 
 /// By this factor, the time of a class is beyond what a changing queue explains.
@@ -69,11 +67,7 @@ impl LimitedClasses {
         is_prompt: bool,
         now: Duration,
     ) {
-        let times = &mut self.times[class.index()];
-        if self.reliable.contains(class) {
-            times.compare_with_patience(took, self.patience);
-        }
-        times.record_response(took, is_prompt, now);
+        self[class].record_response(took, is_prompt, now);
         if is_prompt {
             self.late = self.late.without(class);
         }
@@ -83,36 +77,6 @@ impl LimitedClasses {
     pub(super) fn restart_delays(&mut self, now: Duration) {
         for times in &mut self.times {
             times.restart_delay(now);
-        }
-    }
-
-    /// Returns the classes that could be the cause of a delay in the backends.
-    pub(super) fn possible_causes(&self, now: Duration) -> ClassSet {
-        let others = self.except_quickest(now).iter();
-        others.filter(|class| self.may_be_cause(*class)).collect()
-    }
-
-    /// Returns the classes that may get a cap in the queue, but not those that may get pauses.
-    pub(super) fn cappable(&mut self, is_shared: bool, now: Duration) -> CappableClasses {
-        let suffers =
-            |class: &UrlClass| self.late.contains(*class) || self[*class].is_losing_clients();
-        let suffering = self.all.iter().filter(suffers);
-        if let Some(base) = suffering.filter_map(|class| self[class].base()).min() {
-            for times in &mut self.times {
-                times.note_late_class(base, now);
-            }
-        }
-        let is_costly = |class: &UrlClass| self[*class].is_costly(is_shared, now);
-        let costly: ClassSet = self.except_quickest(now).iter().filter(is_costly).collect();
-        let is_work = |class: &UrlClass| {
-            let base = self[*class].base();
-            base.is_some_and(|base| base < AbandonedWork::HELD_MAX)
-        };
-        CappableClasses {
-            late: self.late,
-            costly,
-            working: costly.iter().filter(is_work).collect(),
-            ..CappableClasses::default()
         }
     }
 
@@ -156,24 +120,6 @@ impl LimitedClasses {
         rivals
             .all(|rival| is_useful && is_slower(rival))
             .then_some(quickest)
-    }
-
-    fn except_quickest(&self, now: Duration) -> ClassSet {
-        let quickest = self.quickest(now);
-        quickest.map_or(self.all, |class| self.all.without(class))
-    }
-
-    /// A class is no cause if it has had no response, or if it has not become slow and is one of
-    /// the usually quickest beside a slower one.
-    fn may_be_cause(&self, class: UrlClass) -> bool {
-        let responding = || self.all.iter().filter(|one| self[*one].has_responded());
-        let is_slower =
-            |one, other| self.usual_or_max(one) / CLEARLY_SLOWER > self.usual_or_max(other);
-        let is_among_quickest = || {
-            responding().any(|other| is_slower(other, class))
-                && !responding().any(|other| is_slower(class, other))
-        };
-        self[class].has_responded() && (self[class].has_slowed() || !is_among_quickest())
     }
 
     fn reliable_among(&self, classes: ClassSet) -> impl Iterator<Item = UrlClass> {

@@ -208,7 +208,7 @@ impl Detector {
     /// Reports whether the responses to abandoned requests could show a growing delay.
     pub(super) fn awaits_responses(&self) -> bool {
         let mut streaks = self.streaks.values();
-        streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
+        streaks.any(|streak| streak.has_responses || streak.is_unusual())
     }
 
     /// Reports whether several clients give up on a class that has had no response for so long that

@@ -37,6 +37,8 @@ use self::state::LimitState;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
+use super::queue::caps::Pressure;
+use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
 
@@ -79,20 +81,6 @@ pub struct LimitStatus {
     pub classes: u64,
 }
 
-/// The URL classes that may get a cap in the queue under the limit.
-#[derive(Clone, Copy, Default)]
-pub(super) struct CappableClasses {
-    pub(super) late: ClassSet,
-    /// Those that usually take far longer than a late one.
-    pub(super) costly: ClassSet,
-    /// The costly ones that respond too soon to be long polls.
-    pub(super) working: ClassSet,
-    /// Those that could be the cause of a delay in the backends.
-    pub(super) slower: ClassSet,
-    /// True if requests wait in the backends behind those of other nodes.
-    pub(super) is_delayed: bool,
-}
-
 /// A wait for the head of a response that has ended.
 #[derive(Clone, Copy, Debug)]
 struct ResponseWait {
@@ -115,6 +103,7 @@ pub(super) struct LimitSlot {
     /// `None` once it was returned.
     request: Option<SentRequest>,
     is_behind_backlog: bool,
+    claim: Claim,
 }
 
 /// An abandoned request whose response will show how long the queue of its backend is.
@@ -219,8 +208,8 @@ impl AutoLimit {
     }
 
     /// Lets time pass while requests wait: probes become due, and deadlines pass. Returns the
-    /// classes that may get a cap, if the limit uses caps now.
-    pub(super) fn run_timers(&self, now_micros: u64) -> Option<CappableClasses> {
+    /// state of the backends, if the limit uses caps now.
+    pub(super) fn run_timers(&self, now_micros: u64) -> Option<Pressure> {
         if self.limited_classes().is_empty() {
             return None;
         }
@@ -246,7 +235,7 @@ impl AutoLimit {
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
             }
-            active.cappable(now)
+            active.pressure(now)
         })
     }
 
@@ -308,6 +297,7 @@ impl AutoLimit {
         self: &Arc<Self>,
         backend: BackendSlot,
         class: UrlClass,
+        claim: Claim,
     ) -> Option<LimitSlot> {
         if !self.limited_classes().contains(class) {
             return None;
@@ -319,6 +309,7 @@ impl AutoLimit {
             request: Some(active.send(backend, class, now)?),
             is_behind_backlog: active.is_behind_backlog(backend, now),
             limit: Arc::clone(self),
+            claim,
         })
     }
 
@@ -495,22 +486,26 @@ impl LimitSlot {
 
     /// Records the head of a response that has needed a worker, and returns the slot.
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
-        self.end(now_micros, |active, request, now| {
-            active.record_response(request, Duration::from_micros(micros), now);
-        });
+        self.end(Some(Duration::from_micros(micros)), now_micros);
     }
 
-    fn end(&mut self, now_micros: u64, end: impl FnOnce(&mut ActiveLimit, SentRequest, Duration)) {
+    fn end(&mut self, took: Option<Duration>, now_micros: u64) {
         let Some(request) = self.request.take() else {
             return;
         };
-        let room = self.limit.change(now_micros, |state| {
-            let now = state.now();
-            let active = state.active_mut()?;
-            end(active, request, now);
-            Some(active.room(request.backend, now))
-        });
-        if let Some(room @ 1..) = room {
+        let ended = self
+            .limit
+            .change(now_micros, |state| state.end_request(request, took));
+        let Some((room, sample)) = ended else {
+            return;
+        };
+        // A cache hit has needed no worker.
+        if sample.has_response || sample.took > LATE_MIN {
+            self.limit
+                .queue
+                .record_work(&self.claim, sample, now_micros);
+        }
+        if room > 0 {
             self.limit
                 .queue
                 .release_many_at(FreedCapacity::Request, room as u32, request.backend);
@@ -522,7 +517,7 @@ impl Drop for LimitSlot {
     fn drop(&mut self) {
         // The time of the latest event will do.
         let now = self.limit.state.lock().now();
-        self.end(now.as_micros() as u64, ActiveLimit::withdraw);
+        self.end(None, now.as_micros() as u64);
     }
 }
 

@@ -9,10 +9,11 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::ResponseWait;
-use super::active::{ActiveLimit, Conclusion, DRAIN_MAX};
+use super::active::{ActiveLimit, Conclusion, DRAIN_MAX, SentRequest};
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
+use crate::backends::queue::causes::WorkSample;
 use crate::table::Group;
 
 /// The time between two tests.
@@ -189,6 +190,11 @@ impl LimitState {
             return;
         };
         let own = detector.evidence();
+        // A backend that was slow without a queue is limited again only if its delay grows.
+        let is_released = |active: &ActiveLimit| active.has_released(sample.backend);
+        if self.active().is_some_and(is_released) && !own.is_some_and(|own| own.has_grown) {
+            return;
+        }
         let confirmed = || detector.confirm(self.peers.need(self.now)?, sample.class);
         let Some(mut evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {
             return;
@@ -229,6 +235,26 @@ impl LimitState {
         active.set_reliable(ClassSet::ALL.iter().filter(is_reliable).collect());
         self.activate(active);
         self.log_start(group);
+    }
+
+    /// Ends a request under the limit, whose response `took` this long if it has needed a worker.
+    /// Returns the room at its backend, and what it shows about its work.
+    pub(super) fn end_request(
+        &mut self,
+        request: SentRequest,
+        took: Option<Duration>,
+    ) -> Option<(usize, WorkSample)> {
+        let active = self.active.as_mut()?;
+        match took {
+            Some(took) => active.record_response(request, took, self.now),
+            None => active.withdraw(request, self.now),
+        }
+        if active.release_if_slower(request.backend, self.now) {
+            self.detectors.remove(&Some(request.backend));
+            self.released = self.now + LATE_MIN;
+        }
+        let room = active.room(request.backend, self.now);
+        Some((room, active.work_sample(request, took, self.now)))
     }
 
     pub(super) fn deactivate(&mut self, conclusion: Conclusion) {

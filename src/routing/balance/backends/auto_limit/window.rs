@@ -7,6 +7,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::class_times::OngoingDelay;
+
 /// A late response leaves at most this share of the window.
 const DECREASE: f32 = 0.7;
 
@@ -21,6 +23,8 @@ pub(super) struct Window {
     is_drained: bool,
     /// When it gets a request even if it has no room.
     probe_due: Duration,
+    /// The responses since one took about its usual time.
+    delay: Option<OngoingDelay>,
 }
 
 #[derive(Clone, Copy)]
@@ -46,6 +50,7 @@ impl Window {
             decreased_at: None,
             is_drained: false,
             probe_due: Duration::ZERO,
+            delay: None,
         }
     }
 
@@ -121,6 +126,20 @@ impl Window {
         self.unacknowledged.drain(..requests);
         let was_drained = std::mem::replace(&mut self.is_drained, true);
         was_drained.then_some(Acknowledgement { requests, was_full })
+    }
+
+    /// Records whether a response has taken longer than is `tolerable`.
+    pub(super) fn note_time(&mut self, took: Duration, tolerable: Duration, now: Duration) {
+        if took > tolerable {
+            self.delay.get_or_insert(OngoingDelay::new(now)).add(took);
+        } else {
+            self.delay = None;
+        }
+    }
+
+    /// Reports whether the backend has stayed slow, although the window cannot shrink any further.
+    pub(super) fn is_in_vain(&self, now: Duration) -> bool {
+        self.size(true) == 1 && self.delay.is_some_and(|one| one.has_outlasted_queue(now))
     }
 
     pub(super) fn increase(&mut self, acknowledgement: Acknowledgement) {

@@ -9,15 +9,15 @@
 //! in favour of one whose requests have lately been much shorter, and keeps it when another
 //! gets one.
 //!
-//! Under the adaptive limit, the others may wait in the backends instead, because each of many
-//! nodes sends one long request. A cap then falls below one, and leaves pauses between requests.
+//! Under the adaptive limit, the [`causes`](super::causes) of waits get the caps instead. The
+//! others may then wait in the backends, because each of many nodes sends one long request. So a
+//! cap can fall below one, which leaves pauses between requests.
 
 use std::collections::BTreeMap;
 
 use super::claim::KeyIndex;
 use super::loads::{IntervalLoad, KeyLoads};
 use super::scheduler::QueueEntry;
-use crate::backends::judgement::ClassSet;
 
 /// Interval of the reviews. A request that is in flight for a whole interval is long, and one that
 /// waits for as long is held up.
@@ -27,8 +27,8 @@ const REVIEW_MICROS: u64 = 500_000;
 const REST_FACTOR: u64 = 8;
 const REST_MICROS_MAX: u64 = 60_000_000;
 
-/// Without a fixed limit, caps relax this many times as fast. The requests that wait for a cap keep
-/// the adaptive limit in force, which must end soon after its cause.
+/// Without a fixed limit, caps relax this many times as fast, because the adaptive limit must end
+/// soon after its cause. Those of clients and those with pauses relax half as fast as that.
 const ADAPTIVE_SPEEDUP: u64 = 4;
 
 /// The lowest cap: a request in flight for this share of the time.
@@ -43,33 +43,25 @@ const BACK_OFF: f32 = 4.0;
 /// The longest pause, in reviews. The time of a request in the queue of a backend counts too.
 const PAUSE_MAX: f32 = 80.0;
 
-/// Requests that take this many reviews longer than those of the quickest URL may be long polls.
-const POLL_REVIEWS: f32 = 20.0;
-
-/// Requests are costly if they take this many times as long as others.
-const COSTLY_FACTOR: f32 = 1.5;
-
-/// A delay pauses the slowest URL class, and those that take this share of its time.
-const SLOWEST_SHARE: f32 = 0.6;
-
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
-    /// The classes that get no cap, because their long requests are usual, or may be polls.
-    pub(super) exempt: ClassSet,
-    /// The classes that are known to take far longer than others, even if a backlog hides it.
-    pub(super) costly: ClassSet,
-    /// The classes that may get pauses, because they could be the cause of a delay.
-    pub(super) slower: ClassSet,
     /// Requests at backends that get no traffic. They may hang, but take no place from others.
     pub(super) stranded: u32,
     /// True if most backends have room, so that a session only waits for its own.
     pub(super) is_local: bool,
     /// The number of places under the fixed limits; 0 if there are none.
     pub(super) places: u32,
-    /// True if requests wait in backends that other nodes use too, and the adaptive limit of this
-    /// node cannot fall any further.
-    pub(super) is_delayed: bool,
+}
+
+/// What the adaptive limit knows about the queue in the backends.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Pressure {
+    /// True if responses of the quickest URL class have just been late.
+    pub(crate) is_late: bool,
+    /// True if requests wait behind those of other nodes, and the windows of this node cannot
+    /// shrink any further.
+    pub(crate) is_delayed: bool,
 }
 
 #[derive(Default)]
@@ -83,14 +75,14 @@ pub(super) struct Caps {
     costs: BTreeMap<KeyIndex, KeyCost>,
 }
 
-/// The requests of a client or URL class in about the last 20 reviews.
+/// The requests of a URL class in about the last 20 reviews.
 #[derive(Clone, Copy, Default)]
 struct KeyCost {
     in_flight: f32,
     begun: f32,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct Cap {
     in_flight_max: f32,
     /// It rises no higher than this for `rest_micros` from `changed_micros`.
@@ -151,7 +143,7 @@ impl Caps {
         self.is_contested(key) && self.has_nearly_all(key, loads)
     }
 
-    /// Adjusts the caps, if that is due.
+    /// Adjusts the caps under fixed limits, if that is due.
     pub(super) fn review<'w, H: 'w>(
         &mut self,
         loads: &KeyLoads,
@@ -159,52 +151,33 @@ impl Caps {
         scarcity: Scarcity,
         now_micros: u64,
     ) {
-        self.by_key.retain(|key, cap| {
-            let may_pause = key.is_in(scarcity.slower);
-            if cap.has_pauses() {
-                may_pause || key.is_client()
-            } else {
-                may_pause && scarcity.is_delayed || !key.is_in(scarcity.exempt)
-            }
-        });
         let interval = now_micros.abs_diff(self.reviewed_micros);
-        if interval < REVIEW_MICROS {
+        if !self.is_due(now_micros) {
             return;
         }
-        self.reviewed_micros = now_micros;
-        let stranded = scarcity.stranded;
-        self.by_key
-            .retain(|key, cap| cap.relax(loads.usage(*key), scarcity, now_micros));
-        self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
+        self.relax(loads, scarcity, now_micros);
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
             self.costs.clear();
         } else {
-            self.add_costs(loads, scarcity);
+            for url in KeyIndex::urls() {
+                self.costs.entry(url).or_default().add(loads.usage(url));
+            }
         }
-        let client = Heaviest::find(KeyIndex::clients(), loads, stranded);
-        let classes = ClassSet::ALL
-            .iter()
-            .filter(|class| !scarcity.exempt.contains(*class));
-        let url = Heaviest::find(classes.map(KeyIndex::from), loads, stranded);
+        let client = Heaviest::find(KeyIndex::clients(), loads, scarcity.stranded);
+        let url = Heaviest::find(KeyIndex::urls(), loads, scarcity.stranded);
         let waits = self.measure_waits(waiting, &client, &url, loads, scarcity);
         if let Some(key) = client.key
             && waits.for_client >= REVIEW_MICROS
         {
-            // Under the adaptive limit, a delay can make any client look heavy for a moment.
-            if scarcity.places > 0 {
-                self.by_key
-                    .retain(|other, _| *other == key || !other.is_client());
-            }
+            self.by_key
+                .retain(|other, _| *other == key || !other.is_client());
             self.tighten(key, loads.get(key), waits.for_client);
         }
         if let Some(key) = url.key
             && waits.for_url >= REVIEW_MICROS
         {
             self.tighten(key, loads.get(key), waits.for_url);
-        }
-        if scarcity.is_delayed {
-            self.relieve_backends(scarcity);
         }
         // Others have waited for a restart, or backends have joined since.
         if !scarcity.is_local {
@@ -213,99 +186,81 @@ impl Caps {
         }
     }
 
-    fn add_costs(&mut self, loads: &KeyLoads, scarcity: Scarcity) {
-        let mut keys: Vec<_> = ClassSet::ALL.iter().map(KeyIndex::from).collect();
-        // Only the adaptive limit compares the costs of clients.
-        if scarcity.places == 0 {
-            keys.extend(KeyIndex::clients().filter(|key| loads.get(*key) > 0));
+    /// Adjusts the caps under the adaptive limit, where only the `causes` of waits have one.
+    pub(super) fn review_causes<'w, H: 'w>(
+        &mut self,
+        causes: &[KeyIndex],
+        loads: &KeyLoads,
+        waiting: impl Iterator<Item = &'w QueueEntry<H>>,
+        pressure: Pressure,
+        now_micros: u64,
+    ) {
+        self.by_key.retain(|key, _| causes.contains(key));
+        self.relax(loads, Scarcity::default(), now_micros);
+        let held: Vec<_> = causes.iter().map(|key| (*key, loads.usage(*key))).collect();
+        let client = Heaviest::find(KeyIndex::clients(), loads, 0);
+        for url in KeyIndex::urls() {
+            loads.take_usage(url);
         }
-        for key in keys {
-            self.costs.entry(key).or_default();
-        }
-        self.costs.retain(|key, cost| {
-            cost.add(loads.usage(*key));
-            !key.is_client() || cost.in_flight > 0.3
-        });
-    }
-
-    /// Lowers the caps of the likely causes of a delay in the backends. Their requests in flight
-    /// would not tell, because all requests are long meanwhile.
-    fn relieve_backends(&mut self, scarcity: Scarcity) {
-        let client = self.costly_client();
-        let mut causes = self.costly_urls(client, scarcity);
-        causes.extend(client);
-        // A pause makes its cause look harmless.
-        let paused = self.by_key.iter().filter(|(_, cap)| cap.excess > 0.0);
-        causes.extend(paused.map(|(key, _)| *key));
-        for key in causes {
-            let cap = self.by_key.entry(key).or_insert(Cap {
-                in_flight_max: 1.0,
-                ..Cap::default()
-            });
-            cap.back_off(self.reviewed_micros);
+        let waited = self.longest_wait_of_others(waiting, causes, &client, loads);
+        let long: u32 = held.iter().map(|(_, usage)| usage.long()).sum();
+        let is_major = 6 * long >= self.total;
+        for (key, IntervalLoad { in_flight, .. }) in held {
+            let is_holding = is_major && in_flight > 0;
+            if is_holding && waited >= REVIEW_MICROS {
+                self.tighten(key, in_flight, waited);
+            } else if let Some(cap) = self.by_key.get_mut(&key)
+                && is_holding
+                && pressure.is_late
+                && in_flight as f32 <= cap.in_flight_max
+            {
+                // Otherwise it would rise until the windows are too small for the others.
+                cap.lower(in_flight, REVIEW_MICROS, now_micros);
+            }
+            if pressure.is_delayed {
+                let cap = self.by_key.entry(key).or_insert(Cap::ONE);
+                cap.back_off(now_micros);
+            }
         }
     }
 
-    /// Returns the slowest URL classes that are in use, unless the requests of a costly `client` or
-    /// a paused one are far slower.
-    fn costly_urls(&self, client: Option<KeyIndex>, scarcity: Scarcity) -> Vec<KeyIndex> {
-        let costs = || self.costs.iter().map(|(key, cost)| (*key, *cost));
-        let urls = || costs().filter(|(key, cost)| !key.is_client() && cost.in_flight > 1.0);
-        let quickest = urls()
-            .map(|(_, url)| url.duration())
-            .fold(f32::MAX, f32::min);
-        let is_work = |key: KeyIndex, cost: KeyCost| {
-            !key.is_in(scarcity.exempt) || cost.duration() < quickest + POLL_REVIEWS
-        };
-        let slower =
-            || urls().filter(|(key, url)| key.is_in(scarcity.slower) && is_work(*key, *url));
-        let is_suspect =
-            |key: KeyIndex| key.is_client() && (client == Some(key) || self.is_paused(key));
-        let suspects = slower().chain(costs().filter(|(key, _)| is_suspect(*key)));
-        // Pausing polls frees no worker, so they must not draw the blame away from a flood.
-        let may_be_polls = |key: KeyIndex, cost: KeyCost| {
-            let is_busy_client = key.is_client() && cost.begun > 1.0;
-            !is_busy_client && cost.duration() >= quickest + POLL_REVIEWS / 2.0
-        };
-        let slowest = suspects
-            .filter(|(key, cost)| !may_be_polls(*key, *cost))
-            .map(|(_, cost)| cost.duration())
-            .fold(0.0, f32::max);
-        let work = urls().filter(|(key, url)| is_work(*key, *url));
-        let busiest = work.map(|(_, url)| url.in_flight).fold(0.0, f32::max);
-        // If its clients leave early, the requests of a costly class look short here.
-        let is_cause = |key: KeyIndex, url: KeyCost| {
-            url.duration() >= SLOWEST_SHARE * slowest
-                && (url.duration() > COSTLY_FACTOR * quickest
-                    || url.in_flight >= busiest
-                    || key.is_in(scarcity.costly))
-        };
-        slower()
-            .filter_map(|(key, url)| is_cause(key, url).then_some(key))
-            .collect()
+    /// Returns how long requests have waited that are not those of the `causes`.
+    fn longest_wait_of_others<'w, H: 'w>(
+        &mut self,
+        waiting: impl Iterator<Item = &'w QueueEntry<H>>,
+        causes: &[KeyIndex],
+        client: &Heaviest,
+        loads: &KeyLoads,
+    ) -> u64 {
+        self.is_starving = false;
+        let mut longest = 0;
+        for entry in waiting {
+            let claim = &entry.claim;
+            let waited = self.reviewed_micros.saturating_sub(entry.since_micros);
+            let has_nothing = loads.get(claim.key()) == 0;
+            self.is_starving |= has_nothing && waited >= REVIEW_MICROS;
+            let is_cause = causes.contains(&claim.key()) || causes.contains(&claim.url());
+            if (has_nothing || client.may_be_proxy(claim.key())) && !is_cause {
+                longest = longest.max(waited);
+            }
+        }
+        longest
     }
 
-    fn is_paused(&self, key: KeyIndex) -> bool {
-        self.by_key.get(&key).is_some_and(Cap::has_pauses)
+    pub(super) fn is_due(&self, now_micros: u64) -> bool {
+        now_micros.abs_diff(self.reviewed_micros) >= REVIEW_MICROS
     }
 
-    /// Returns the client that has lately had twice as much in flight as any other, unless it only
-    /// sends many ordinary requests, as the users behind one address do.
-    fn costly_client(&self) -> Option<KeyIndex> {
-        let (mut clients, urls): (Vec<_>, Vec<_>) =
-            self.costs.iter().partition(|(key, _)| key.is_client());
-        clients.sort_unstable_by(|one, other| other.1.in_flight.total_cmp(&one.1.in_flight));
-        let [(&key, &cost), (_, second), ..] = clients[..] else {
-            return None;
-        };
-        let rest = KeyCost {
-            in_flight: urls.iter().map(|(_, url)| url.in_flight).sum::<f32>() - cost.in_flight,
-            begun: (urls.iter().map(|(_, url)| url.begun).sum::<f32>() - cost.begun).max(0.0),
-        };
-        (rest.begun > 2.0
-            && cost.in_flight > 2.0 * second.in_flight
-            && cost.duration() > COSTLY_FACTOR * rest.duration())
-        .then_some(key)
+    pub(super) fn contains(&self, key: KeyIndex) -> bool {
+        self.by_key.contains_key(&key)
+    }
+
+    /// Begins a review: raises the caps, and removes those that are no longer needed.
+    fn relax(&mut self, loads: &KeyLoads, scarcity: Scarcity, now_micros: u64) {
+        self.reviewed_micros = now_micros;
+        self.by_key
+            .retain(|key, cap| cap.relax(*key, loads.usage(*key), scarcity, now_micros));
+        self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
     }
 
     /// Finds how long requests have waited for the heaviest client and URL class.
@@ -324,25 +279,16 @@ impl Caps {
             let waited = self.reviewed_micros.saturating_sub(entry.since_micros);
             let is_local = scarcity.is_local && entry.subqueue.backend.is_some();
             let is_capped = self.is_reached(claim.url(), loads);
-            // A flood must not get others capped. But all clients may be behind one address.
+            // A flood must not get others capped.
             let has_nothing = loads.get(claim.key()) == 0;
             self.is_starving |= has_nothing && waited >= REVIEW_MICROS;
-            let is_proxy = client.is_major && client.key == Some(claim.key());
-            let is_costly = |key: KeyIndex| key.is_in(scarcity.costly);
-            let is_suspect = is_capped || url.key == Some(claim.url()) && is_costly(claim.url());
-            if has_nothing && (client.is_major || is_local) && !is_suspect {
+            if has_nothing && (client.is_major || is_local) && !is_capped {
                 waits.for_client = waits.for_client.max(waited);
             }
-            // Otherwise two caps could keep each other low, and the adaptive limit in force.
-            let waits_for_own_cap = self.is_paused(claim.url())
-                || scarcity.places == 0 && self.is_reached(claim.key(), loads)
-                || self.is_paused(claim.key());
-            if !(has_nothing || is_proxy) || is_local || waits_for_own_cap {
+            if !(has_nothing || client.may_be_proxy(claim.key())) || is_local {
                 continue;
             }
-            let outweighs = |key| {
-                is_costly(key) && !is_costly(claim.url()) || self.outweighs(key, claim.url(), loads)
-            };
+            let outweighs = |key| self.outweighs(key, claim.url(), loads);
             if url.is_major && url.key.is_some_and(outweighs) {
                 waits.for_url = waits.for_url.max(waited);
             }
@@ -363,20 +309,10 @@ impl Caps {
 
     /// Lowers the cap of a key, after others have `waited` for the requests that it has `held`.
     fn tighten(&mut self, key: KeyIndex, held: u32, waited: u64) {
-        let cap = self.by_key.entry(key).or_insert(Cap {
-            in_flight_max: 1.0,
-            ceiling: 1.0,
-            ..Cap::default()
-        });
+        let cap = self.by_key.entry(key).or_insert(Cap::ONE);
         cap.is_contested = true;
-        if cap.has_pauses() {
-            return;
-        }
-        cap.in_flight_max = (held / 2).max(1) as f32;
-        cap.ceiling = cap.ceiling.max((held as f32 * CEILING_SHARE).floor());
         cap.total = self.total;
-        cap.changed_micros = self.reviewed_micros;
-        cap.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
+        cap.lower(held, waited, self.reviewed_micros);
     }
 }
 
@@ -394,8 +330,30 @@ impl KeyCost {
 }
 
 impl Cap {
+    const ONE: Cap = Cap {
+        in_flight_max: 1.0,
+        ceiling: 1.0,
+        total: 0,
+        is_contested: false,
+        changed_micros: 0,
+        rest_micros: 0,
+        excess: 0.0,
+        is_untried: false,
+    };
+
     fn has_pauses(&self) -> bool {
         self.in_flight_max < 1.0
+    }
+
+    /// Sets the cap to half of the requests that its key has `held`, unless it has pauses.
+    fn lower(&mut self, held: u32, waited: u64, now_micros: u64) {
+        if self.has_pauses() {
+            return;
+        }
+        self.in_flight_max = (held / 2).max(1) as f32;
+        self.ceiling = self.ceiling.max((held as f32 * CEILING_SHARE).floor());
+        self.changed_micros = now_micros;
+        self.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
     }
 
     /// Lowers the cap below one, unless the last decrease has yet to show an effect, and lets it
@@ -412,8 +370,15 @@ impl Cap {
 
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
     /// slower it rises. Returns false if it is no longer needed.
-    fn relax(&mut self, usage: IntervalLoad, scarcity: Scarcity, now_micros: u64) -> bool {
+    fn relax(
+        &mut self,
+        key: KeyIndex,
+        usage: IntervalLoad,
+        scarcity: Scarcity,
+        now_micros: u64,
+    ) -> bool {
         let speed = match scarcity.places {
+            0 if key.is_client() || self.has_pauses() => ADAPTIVE_SPEEDUP / 2,
             0 => ADAPTIVE_SPEEDUP,
             _ => 1,
         };
@@ -448,6 +413,11 @@ impl Cap {
 }
 
 impl Heaviest {
+    /// Reports whether all clients may be behind this key.
+    fn may_be_proxy(&self, key: KeyIndex) -> bool {
+        self.is_major && self.key == Some(key)
+    }
+
     fn find(keys: impl Iterator<Item = KeyIndex>, loads: &KeyLoads, stranded: u32) -> Heaviest {
         let mut total = 0;
         let mut most = stranded;

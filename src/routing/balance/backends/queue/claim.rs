@@ -174,8 +174,14 @@ impl From<UrlClass> for KeyIndex {
 }
 
 impl KeyIndex {
+    pub(super) const FIRST: KeyIndex = KeyIndex(0);
+
     pub(super) fn clients() -> impl Iterator<Item = KeyIndex> {
         (0..KEYS as u16).map(KeyIndex)
+    }
+
+    pub(super) fn urls() -> impl Iterator<Item = KeyIndex> {
+        ClassSet::ALL.iter().map(KeyIndex::from)
     }
 
     pub(super) fn is_client(self) -> bool {

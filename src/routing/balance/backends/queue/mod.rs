@@ -1,6 +1,7 @@
 //! The queue of a group, in which requests and connections wait for capacity.
 
 pub(super) mod caps;
+pub(super) mod causes;
 pub mod claim;
 mod fair_order;
 pub(super) mod loads;

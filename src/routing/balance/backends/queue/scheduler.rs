@@ -25,11 +25,13 @@ use std::time::Duration;
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
-use super::caps::{Caps, Scarcity};
+use super::caps::{Caps, Pressure, Scarcity};
+use super::causes::{Causes, WorkSample};
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
+use crate::backends::judgement::ClassSet;
 
 const PRIORITIES: usize = Priority::ALL.len();
 /// Number of slots that a priority gets for each slot of the lower ones.
@@ -130,6 +132,7 @@ pub(crate) struct QueueScheduler<H> {
     losses: Losses,
     giving_up: GivingUp,
     caps: Caps,
+    causes: Causes,
     /// The URL class that was served last. It yields to others, even with nothing in flight.
     last_url: Option<KeyIndex>,
 }
@@ -171,6 +174,7 @@ impl<H> QueueScheduler<H> {
             losses: Losses::default(),
             giving_up: GivingUp::Few,
             caps: Caps::default(),
+            causes: Causes::default(),
             last_url: None,
         }
     }
@@ -188,7 +192,10 @@ impl<H> QueueScheduler<H> {
     }
 
     /// Counts a request that wants a ticket.
-    pub(crate) fn count_arrival(&mut self, claim: &Claim, now_micros: u64) {
+    pub(crate) fn count_arrival(&mut self, claim: &Claim, is_throttled: bool, now_micros: u64) {
+        if is_throttled {
+            self.causes.count_waiting(claim, now_micros);
+        }
         if self.subqueues.is_empty() {
             self.losses = Losses::new(now_micros);
         }
@@ -418,21 +425,30 @@ impl<H> QueueScheduler<H> {
         }
     }
 
-    /// Adjusts the caps, or removes them if there is no `scarcity`. Only the highest priority that
-    /// waits can get others capped.
+    /// Adjusts the caps under fixed limits, or removes them if there is no `scarcity`.
     pub(crate) fn review_caps(&mut self, scarcity: Option<Scarcity>, now_micros: u64) {
-        let Some(scarcity) = scarcity else {
-            self.caps = Caps::default();
-            return;
-        };
-        let priority = (0..PRIORITIES)
-            .find(|priority| self.longest(*priority).is_some())
-            .unwrap_or(0);
-        let waiting = self
-            .subqueues
-            .values()
-            .flat_map(|subqueue| subqueue.waiting[priority].fronts(KEYS_REVIEWED));
-        self.caps.review(&self.loads, waiting, scarcity, now_micros);
+        match scarcity {
+            Some(scarcity) => {
+                let waiting = fronts(&self.subqueues);
+                self.caps.review(&self.loads, waiting, scarcity, now_micros);
+            }
+            None => self.caps = Caps::default(),
+        }
+    }
+
+    /// Adjusts the caps under the adaptive limit.
+    pub(crate) fn review_causes(&mut self, pressure: Pressure, polls: ClassSet, now_micros: u64) {
+        if self.caps.is_due(now_micros) {
+            let has_cap = |key| self.caps.contains(key);
+            let causes = self.causes.find(polls, has_cap, now_micros);
+            let waiting = fronts(&self.subqueues);
+            self.caps
+                .review_causes(&causes, &self.loads, waiting, pressure, now_micros);
+        }
+    }
+
+    pub(crate) fn record_work(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
+        self.causes.record(claim, sample, now_micros);
     }
 
     pub(crate) fn is_starving(&self) -> bool {
@@ -596,6 +612,15 @@ impl<H> QueueScheduler<H> {
             self.lead = [0; PRIORITIES];
         }
     }
+}
+
+/// Returns the tickets whose waits can get others capped: the next of the highest priority.
+fn fronts<H>(
+    subqueues: &BTreeMap<SubqueueId, Subqueue<H>>,
+) -> impl Iterator<Item = &QueueEntry<H>> {
+    let orders = |priority: usize| subqueues.values().map(move |one| &one.waiting[priority]);
+    let highest = (0..PRIORITIES).find(|priority| !orders(*priority).all(FairOrder::is_empty));
+    orders(highest.unwrap_or(0)).flat_map(|order| order.fronts(KEYS_REVIEWED))
 }
 
 impl<H> Subqueue<H> {

@@ -13,7 +13,7 @@ use super::caps::Scarcity;
 use super::{InFlightGuard, WaitQueue};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::auto_limit::AutoLimit;
-use crate::backends::judgement::{ClassSet, UrlClass};
+use crate::backends::judgement::ClassSet;
 use crate::table::Group;
 
 const INTERVAL_MICROS: u64 = 50_000;
@@ -37,6 +37,8 @@ struct ContendedGroup {
     queue: WaitQueue,
     limit: Arc<AutoLimit>,
     scarcity: Scarcity,
+    /// The classes that may be long polls.
+    polls: ClassSet,
     /// True if the adaptive limit used caps at the last review.
     is_limiting: bool,
     /// True if a request has had to wait since the last review, and has updated `scarcity`.
@@ -48,15 +50,16 @@ impl LimitUpkeep {
     pub fn watch(&mut self, group: &Group) {
         group.auto_limit().end_if_turned_off(group);
         let known = self.groups.get(&group.slot());
-        let scarcity = match known {
-            Some(known) if known.is_current => known.scarcity,
-            _ => find_scarcity(
-                group,
-                known.map_or(ClassSet::ALL, |known| known.scarcity.exempt),
-            ),
+        let (scarcity, polls) = match known {
+            Some(known) if known.is_current => (known.scarcity, known.polls),
+            _ => {
+                let polls = known.map_or(ClassSet::ALL, |known| known.polls);
+                (find_scarcity(group), find_polls(group, polls))
+            }
         };
         let contended = ContendedGroup {
             scarcity,
+            polls,
             is_limiting: known.is_some_and(|known| known.is_limiting),
             is_current: true,
             queue: group.queue().waiting.clone(),
@@ -121,42 +124,27 @@ impl ContendedGroup {
     /// Returns whether the group needs further reviews.
     fn review(&mut self, now_micros: u64) -> bool {
         self.is_current = false;
-        let cappable = self.limit.run_timers(now_micros);
-        let was_limiting = std::mem::replace(&mut self.is_limiting, cappable.is_some());
+        let pressure = self.limit.run_timers(now_micros);
+        let was_limiting = std::mem::replace(&mut self.is_limiting, pressure.is_some());
         let has_fixed_limit = self.scarcity.places > 0;
-        let scarcity = match cappable {
-            // Under the adaptive limit, a URL class has a cap only while it is late or costly.
-            Some(cappable) if !has_fixed_limit => {
-                let is_exempt = |class: &UrlClass| {
-                    self.scarcity.exempt.contains(*class) && !cappable.working.contains(*class)
-                        || !cappable.late.union(cappable.costly).contains(*class)
-                };
-                Some(Scarcity {
-                    exempt: ClassSet::ALL.iter().filter(is_exempt).collect(),
-                    costly: cappable.costly,
-                    slower: cappable.slower,
-                    is_delayed: cappable.is_delayed,
-                    ..self.scarcity
-                })
+        match pressure {
+            // The cause of a delay may never have to wait at this node.
+            Some(pressure) if !has_fixed_limit => {
+                self.queue.review_causes(pressure, self.polls, now_micros);
             }
-            // Those caps begin with its proof, and end with it.
-            None if !has_fixed_limit
-                && (was_limiting || !self.limit.limited_classes().is_empty()) =>
-            {
-                None
+            Some(_) | None if self.is_limiting || self.queue.is_contended() => {
+                // The caps of the adaptive limit begin with its proof, and end with it.
+                let is_adaptive = was_limiting || !self.limit.limited_classes().is_empty();
+                let scarcity = (has_fixed_limit || !is_adaptive).then_some(self.scarcity);
+                self.queue.review_caps(scarcity, now_micros);
             }
-            Some(_) | None => Some(self.scarcity),
-        };
-        // The cause of a delay may never have to wait at this node.
-        if self.is_limiting || self.queue.is_contended() {
-            self.queue.review_caps(scarcity, now_micros);
+            Some(_) | None => {}
         }
         self.is_limiting || self.queue.is_contended()
     }
 }
 
-/// Only classes that were `exempt` can stay so, because a class that hangs soon looks like polls.
-fn find_scarcity(group: &Group, exempt: ClassSet) -> Scarcity {
+fn find_scarcity(group: &Group) -> Scarcity {
     let mut scarcity = Scarcity::default();
     if group.queue().fairness.is_limited() {
         let mut with_room = 0;
@@ -169,11 +157,18 @@ fn find_scarcity(group: &Group, exempt: ClassSet) -> Scarcity {
         }
         scarcity.places = group.requests_limit().unwrap_or(u32::MAX);
         scarcity.is_local = group.sessions().are_kept() && 2 * with_room >= group.backends().len();
-    } else if !group.throttled_classes().is_empty() {
-        scarcity.exempt = exempt
-            .iter()
-            .filter(|class| !group.history().is_prompt(*class))
-            .collect();
     }
     scarcity
+}
+
+/// Only classes that were `polls` can stay so, because a class that hangs soon looks like them.
+fn find_polls(group: &Group, polls: ClassSet) -> ClassSet {
+    if group.throttled_classes().is_empty() {
+        return ClassSet::default();
+    }
+    let history = group.history();
+    polls
+        .iter()
+        .filter(|one| !history.is_prompt(*one))
+        .collect()
 }

@@ -27,8 +27,10 @@ use weir_config::{Priority, QueueOrder};
 use super::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
 use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
+use crate::backends::judgement::ClassSet;
 use crate::backends::limit::LimitReached;
-use crate::backends::queue::caps::Scarcity;
+use crate::backends::queue::caps::{Pressure, Scarcity};
+use crate::backends::queue::causes::WorkSample;
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
 use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
@@ -184,6 +186,18 @@ impl WaitQueue {
         });
     }
 
+    pub(super) fn review_causes(&self, pressure: Pressure, polls: ClassSet, now_micros: u64) {
+        self.change(|scheduler| {
+            scheduler.review_causes(pressure, polls, now_micros);
+            self.0.has_caps.store(scheduler.has_caps(), Relaxed);
+        });
+    }
+
+    /// Records how long a request under the adaptive limit has taken.
+    pub(crate) fn record_work(&self, claim: &Claim, sample: WorkSample, now_micros: u64) {
+        self.lock().record_work(claim, sample, now_micros);
+    }
+
     /// Returns whether new requests must wait, because others wait in this subqueue.
     #[cold]
     #[must_use]
@@ -216,7 +230,11 @@ impl WaitQueue {
         max: u32,
     ) -> Result<Ticket, LimitReached> {
         let mut scheduler = self.lock();
-        scheduler.count_arrival(&request.claim, request.now_micros);
+        scheduler.count_arrival(
+            &request.claim,
+            request.subqueue.is_throttled,
+            request.now_micros,
+        );
         let displaced = if self.len() >= max {
             let displaced = scheduler
                 .displaced_by(&request.claim, request.order)

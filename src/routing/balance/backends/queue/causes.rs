@@ -1,0 +1,318 @@
+//! Finds the clients and URL classes that make others wait under the adaptive limit.
+//!
+//! The mean wait in a queue is proportional to the sum of `rate * work²` over all kinds of requests
+//! (the formula of Pollaczek and Khinchine). That product is the *weight* of a kind. The causes are
+//! the slowest kinds that together have most of the weight. A cap does not hide its cause, because
+//! the rate includes the requests that wait for it.
+//!
+//! The work of a request is its response time minus the delay that all requests had at that time.
+//! A client that differs from the other users of a URL is judged separately, so that its flood does
+//! not get a page capped for everyone.
+//!
+//! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
+//! makes all requests long, and a node of a cluster sees too few of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::claim::{Claim, KeyIndex};
+use crate::backends::attempt::AbandonedWork;
+use crate::backends::judgement::{ClassSet, WORK_MILLIS_MIN};
+
+/// The weight of a request falls by a factor of e in this many seconds. Each of ten nodes may see
+/// a costly client only once in ten seconds.
+const MEMORY: f64 = 45.0;
+
+/// A response shows the delay for this long, or for as long as the request that it is used for.
+const DELAY_MEMORY: Duration = Duration::from_secs(5);
+
+/// The causes are enough once they have this share of the weight.
+const ENOUGH_SHARE: f64 = 0.7;
+
+/// The least share of a cause. A URL class that takes its usual time needs the larger one, because
+/// most sites have a slow URL that does no harm.
+const SHARE_MIN: f64 = 0.02;
+const USUAL_SHARE_MIN: f64 = 0.25;
+
+/// A cause keeps its cap until it misses those shares by this much.
+const HYSTERESIS: f64 = 0.12;
+
+/// Longer requests weigh as much as those of this many seconds, because they may be long polls.
+const WORK_MAX: f64 = 3.0;
+
+/// A URL class is far slower than another, or than usual, by this factor.
+const SLOW_URL_FACTOR: f64 = 2.0;
+
+/// A client is far slower than the other users of a URL class by this factor.
+const SLOW_CLIENT_FACTOR: f64 = 1.6;
+
+/// A client with fewer recent requests is not judged separately. One slow request may be chance.
+const REQUESTS_MIN: f64 = 1.3;
+
+/// The number of clients that are remembered. One that uses several URL classes counts for each.
+const CLIENTS_MAX: usize = 64;
+
+/// A request under the adaptive limit that a backend has worked on.
+#[derive(Clone, Copy)]
+pub(crate) struct WorkSample {
+    pub(crate) took: Duration,
+    /// The time of its class before the limit.
+    pub(crate) usual: Option<Duration>,
+    /// False if weir has stopped waiting, so that the request may take longer.
+    pub(crate) has_response: bool,
+}
+
+/// The recent requests of a group. All times are in seconds, unless their names say otherwise.
+#[derive(Default)]
+pub(super) struct Causes {
+    urls: BTreeMap<KeyIndex, UrlDemand>,
+    /// By URL class and client.
+    clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
+    aged_micros: u64,
+}
+
+#[derive(Default)]
+struct UrlDemand {
+    demand: Demand,
+    usual: Option<f64>,
+    /// About the least that its latest responses took.
+    latest: Option<f64>,
+    responded_micros: u64,
+}
+
+/// The recent requests of a client or URL class.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    waited: f64,
+    ended: f64,
+    /// The sum of the logarithms of the work of those that have ended. A geometric mean is hardly
+    /// moved by the few that have met a sudden delay.
+    work_logs: f64,
+}
+
+/// A client or URL class that may be a cause.
+#[derive(Clone, Copy, Default)]
+struct Suspect {
+    work: f64,
+    weight: f64,
+}
+
+impl Causes {
+    pub(super) fn count_waiting(&mut self, claim: &Claim, now_micros: u64) {
+        self.age(now_micros);
+        self.add(claim, |demand| demand.waited += 1.0);
+    }
+
+    pub(super) fn record(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
+        self.age(now_micros);
+        let took = sample.took.as_secs_f64();
+        let usual = sample.usual.map(|usual| usual.as_secs_f64());
+        // Without another response, a delay is more likely than more work.
+        let delay = self
+            .delay(sample.took.max(DELAY_MEMORY), now_micros)
+            .unwrap_or(took - usual.unwrap_or(took));
+        let least = usual.unwrap_or(f64::from(WORK_MILLIS_MIN) / 1000.0);
+        let mut work = (took - delay.max(0.0)).max(least.min(took));
+        let url = self.urls.entry(claim.url()).or_default();
+        url.usual = usual;
+        if sample.has_response {
+            // One prompt response shows that there is no queue, but one late one may be costly.
+            url.latest = Some(took.min(took.midpoint(url.latest.unwrap_or(took))));
+            url.responded_micros = now_micros;
+        } else {
+            work = work.max(url.demand.work().unwrap_or(0.0));
+        }
+        self.add(claim, |demand| *demand = demand.with(work));
+    }
+
+    /// Returns the causes. A class among the `polls` is none if its requests take very long.
+    pub(super) fn find(
+        &mut self,
+        polls: ClassSet,
+        has_cap: impl Fn(KeyIndex) -> bool,
+        now_micros: u64,
+    ) -> Vec<KeyIndex> {
+        self.age(now_micros);
+        let mut suspects = BTreeMap::new();
+        for &url in self.urls.keys() {
+            self.add_suspects(url, &has_cap, &mut suspects);
+        }
+        let poll_time = AbandonedWork::HELD_MAX.as_secs_f64();
+        suspects.retain(|key, one| one.work < poll_time || !key.is_in(polls));
+        let mut suspects = Vec::from_iter(suspects);
+        suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
+        let quickest = suspects.last().map_or(0.0, |(_, one)| one.work);
+        let total: f64 = suspects.iter().map(|(_, one)| one.weight).sum();
+        let mut causes = Vec::new();
+        let mut explained = 0.0;
+        for (key, suspect) in suspects {
+            let margin = if has_cap(key) { HYSTERESIS } else { 0.0 };
+            let usual = self.urls.get(&key).and_then(|url| url.usual);
+            let is_usual = usual.is_some_and(|usual| suspect.work < SLOW_URL_FACTOR * usual);
+            let share_min = if is_usual {
+                USUAL_SHARE_MIN - margin
+            } else {
+                SHARE_MIN
+            };
+            let share = suspect.weight / total;
+            // A cap on a URL class helps only those that are far quicker.
+            let can_help = key.is_client() || suspect.work > SLOW_URL_FACTOR * quickest;
+            if explained < ENOUGH_SHARE + margin && share > share_min && can_help {
+                causes.push(key);
+            }
+            explained += share;
+        }
+        causes
+    }
+
+    /// Returns the delay of the class with the quickest responses, among those that have had one
+    /// `within` this time. Any other may have become slow by itself.
+    fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
+        let is_recent = |url: &&UrlDemand| {
+            Duration::from_micros(now_micros.abs_diff(url.responded_micros)) < within
+        };
+        let recent = self.urls.values().filter(is_recent);
+        let times = recent.filter_map(|url| url.latest.zip(url.usual));
+        let (took, usual) = times.min_by(|one, other| one.0.total_cmp(&other.0))?;
+        Some(took - usual)
+    }
+
+    /// Adds the clients that stand out in a URL class, and the class without their requests.
+    fn add_suspects(
+        &self,
+        url: KeyIndex,
+        has_cap: impl Fn(KeyIndex) -> bool,
+        suspects: &mut BTreeMap<KeyIndex, Suspect>,
+    ) {
+        let class = &self.urls[&url];
+        let users = self.clients.range((url, KeyIndex::FIRST)..);
+        let mut users: Vec<_> = users
+            .take_while(|((own, _), _)| *own == url)
+            .filter(|((_, client), own)| own.requests() > REQUESTS_MIN || has_cap(*client))
+            .filter_map(|(&(_, client), &own)| Some((client, own, own.work()?)))
+            .collect();
+        users.sort_by(|one, other| other.2.total_cmp(&one.2));
+        let (slow_count, mut rest) = class.split(users.iter().map(|(_, own, _)| *own));
+        for (index, (client, own, mut work)) in users.into_iter().enumerate() {
+            if index >= slow_count {
+                let others = rest.without(own);
+                let is_majority = own.requests() >= others.requests() && others.ended >= 0.5;
+                // The users behind a proxy would lose their quick requests too.
+                if !is_majority || self.has_far_quicker(client, work) {
+                    continue;
+                }
+                rest = others;
+                // So that it is blamed before its URL class.
+                work *= SLOW_CLIENT_FACTOR;
+            }
+            let suspect = suspects.entry(client).or_default();
+            suspect.work = suspect.work.max(work);
+            suspect.weight += own.weight(own.work().unwrap_or(work));
+        }
+        if let Some(work) = class.work_of(rest) {
+            let weight = rest.weight(work);
+            suspects.insert(url, Suspect { work, weight });
+        }
+    }
+
+    /// Reports whether a client also uses a URL class whose requests need far less than `work`.
+    fn has_far_quicker(&self, client: KeyIndex, work: f64) -> bool {
+        let urls = self.urls.keys();
+        urls.filter_map(|url| self.clients.get(&(*url, client))?.work())
+            .any(|other| SLOW_URL_FACTOR * other < work)
+    }
+
+    fn add(&mut self, claim: &Claim, add: impl Fn(&mut Demand)) {
+        add(&mut self.urls.entry(claim.url()).or_default().demand);
+        add(self.clients.entry((claim.url(), claim.key())).or_default());
+    }
+
+    /// Lets time pass, and once a second forgets all but the clients with the most work.
+    fn age(&mut self, now_micros: u64) {
+        let seconds = now_micros.abs_diff(self.aged_micros) as f64 / 1e6;
+        if seconds < 1.0 {
+            return;
+        }
+        self.aged_micros = now_micros;
+        let kept = (-seconds / MEMORY).exp();
+        self.urls.retain(|_, url| url.demand.fade(kept));
+        self.clients.retain(|_, demand| demand.fade(kept));
+        if self.clients.len() <= CLIENTS_MAX {
+            return;
+        }
+        let total_work = |((url, _), own): &((KeyIndex, KeyIndex), Demand)| {
+            let work = own.work().or_else(|| self.urls.get(url)?.demand.work());
+            own.requests() * work.unwrap_or(0.0)
+        };
+        let mut clients = Vec::from_iter(std::mem::take(&mut self.clients));
+        clients.select_nth_unstable_by(CLIENTS_MAX, |one, other| {
+            total_work(other).total_cmp(&total_work(one))
+        });
+        self.clients = clients.into_iter().take(CLIENTS_MAX).collect();
+    }
+}
+
+impl UrlDemand {
+    /// Takes the most `users`, slowest first, that are all far slower than the rest of the class.
+    /// Returns their number, and that rest.
+    fn split(&self, users: impl Iterator<Item = Demand>) -> (usize, Demand) {
+        let mut rest = self.demand;
+        let mut split = (0, rest);
+        for (index, own) in users.enumerate() {
+            rest = rest.without(own);
+            let times = own.work().zip(self.work_of(rest));
+            let is_slower = times.is_some_and(|(own, rest)| own > SLOW_CLIENT_FACTOR * rest);
+            if is_slower && rest.requests() > 0.5 {
+                split = (index + 1, rest);
+            }
+        }
+        split
+    }
+
+    /// Returns the work of a `part` of the class. The usual time counts as one of its requests,
+    /// because under a cap, only the patient ones of a flood may get through.
+    fn work_of(&self, part: Demand) -> Option<f64> {
+        self.usual.map_or(part, |usual| part.with(usual)).work()
+    }
+}
+
+impl Demand {
+    /// Under a cap nearly all requests wait, and otherwise nearly all are sent.
+    fn requests(self) -> f64 {
+        self.waited.max(self.ended)
+    }
+
+    /// Returns the typical work of a request, if one has ended lately.
+    fn work(self) -> Option<f64> {
+        (self.ended > 0.01).then(|| (self.work_logs / self.ended).exp())
+    }
+
+    fn weight(self, work: f64) -> f64 {
+        self.requests() * work.min(WORK_MAX).powi(2)
+    }
+
+    /// Adds a request that has ended.
+    fn with(self, work: f64) -> Demand {
+        Demand {
+            ended: self.ended + 1.0,
+            work_logs: self.work_logs + work.max(0.001).ln(),
+            ..self
+        }
+    }
+
+    fn without(self, part: Demand) -> Demand {
+        Demand {
+            waited: self.waited - part.waited,
+            ended: self.ended - part.ended,
+            work_logs: self.work_logs - part.work_logs,
+        }
+    }
+
+    /// Returns false once almost nothing is left.
+    fn fade(&mut self, kept: f64) -> bool {
+        self.waited *= kept;
+        self.ended *= kept;
+        self.work_logs *= kept;
+        self.requests() > 0.1
+    }
+}
