@@ -14,7 +14,7 @@ use weir_state::LimitPhase;
 use super::class_times::ClassTimes;
 use super::classes::LimitedClasses;
 use super::detector::Evidence;
-use super::peers::{LimitNeed, PeerLimits, REPORT_INTERVAL};
+use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
 use super::window::{PendingRequest, Window};
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
@@ -212,8 +212,8 @@ impl ActiveLimit {
         }
     }
 
-    /// Returns the state of the backends, if the limit uses caps. Before the proof, those are
-    /// needed only in a cluster, where one slow request from each node can prevent the drain.
+    /// Returns the state of the backends, if caps are needed. Before the proof, that is the case
+    /// only in a cluster, where one slow request from each node can prevent the drain.
     pub(super) fn pressure(&mut self, now: Duration) -> Option<Pressure> {
         let is_delayed = self.is_shared_drain() || self.is_delayed(now);
         if is_delayed && self.is_proved() {
@@ -233,9 +233,16 @@ impl ActiveLimit {
         took: Option<Duration>,
         now: Duration,
     ) -> WorkSample {
+        let times = self.classes[request.class];
+        // A limit that a previous process has found knows no usual times.
+        let is_resumed = self.evidence.delay.is_zero();
         WorkSample {
             took: took.unwrap_or(now.saturating_sub(request.sent)),
-            usual: self.classes[request.class].usual(),
+            usual: if is_resumed {
+                times.base()
+            } else {
+                times.usual()
+            },
             has_response: took.is_some(),
         }
     }
@@ -259,7 +266,7 @@ impl ActiveLimit {
         }
     }
 
-    /// Ends the limit for a backend that has become slower, if it has its own clients. The others
+    /// Ends the limit for one backend of a group with affinity, if it has become slower. The others
     /// keep the base times low, so its window would never grow. Returns true if it has done so.
     pub(super) fn release_if_slower(&mut self, backend: BackendSlot, now: Duration) -> bool {
         let window = self.windows.get(&backend);
@@ -269,6 +276,10 @@ impl ActiveLimit {
             self.released.insert(backend);
         }
         is_slower
+    }
+
+    pub(super) fn has_windows(&self) -> bool {
+        !self.windows.is_empty()
     }
 
     pub(super) fn has_released(&self, backend: BackendSlot) -> bool {
@@ -369,8 +380,13 @@ impl ActiveLimit {
         // A probe every second from each of many nodes could be enough to keep a long queue full.
         let is_risky = may_be_poll || !is_proved || self.is_delayed(now);
         let nodes = if is_risky { self.peers + 1 } else { 1 };
-        let spacing =
-            (self.evidence.delay / 2).clamp(PROBE_INTERVAL_MIN, nodes * PROBE_INTERVAL_MIN);
+        // Nodes that have only joined a drain are not counted, and have not seen its delay.
+        let spacing = if self.is_shared_drain() && self.is_draining(backend) {
+            let delay = self.evidence.delay.max(now.saturating_sub(self.began));
+            (delay / 2).clamp(PROBE_INTERVAL_MIN, NODES_MAX * PROBE_INTERVAL_MIN)
+        } else {
+            (self.evidence.delay / 2).clamp(PROBE_INTERVAL_MIN, nodes * PROBE_INTERVAL_MIN)
+        };
         let window = match self.windows.entry(backend) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(self.others.clone()?),

@@ -205,10 +205,13 @@ impl Detector {
             .is_some_and(|streak| streak.has_responses)
     }
 
-    /// Reports whether the responses to abandoned requests could show a growing delay.
-    pub(super) fn awaits_responses(&self) -> bool {
-        let mut streaks = self.streaks.values();
-        streaks.any(|streak| streak.has_responses || streak.is_unusual())
+    /// Reports whether the responses to abandoned requests could show a growing delay. Under the
+    /// key, a quiet node does not wait for a long streak, while its backlog outgrows a drain.
+    pub(super) fn awaits_responses(&self, has_key: bool) -> bool {
+        self.streaks.values().any(|streak| {
+            let is_early = has_key && streak.is_unusual() && streak.has_lasted();
+            streak.has_responses || streak.was_reliable && streak.is_long() || is_early
+        })
     }
 
     /// Reports whether several clients give up on a class that has had no response for so long that
@@ -395,7 +398,11 @@ impl Streak {
     }
 
     fn is_long(&self) -> bool {
-        self.length >= BLOCK_LENGTH && self.updated >= self.began + BLOCK_TIME
+        self.length >= BLOCK_LENGTH && self.has_lasted()
+    }
+
+    fn has_lasted(&self) -> bool {
+        self.updated >= self.began + BLOCK_TIME
     }
 
     fn has_grown(&self) -> bool {

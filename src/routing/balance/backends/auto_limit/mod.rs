@@ -33,7 +33,7 @@ use weir_state::LimitPhase;
 use self::active::{ActiveLimit, Conclusion, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
 pub use self::peers::{LimitNeed, LimitReport};
-use self::state::LimitState;
+use self::state::{EndedRequest, LimitState};
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
@@ -45,6 +45,11 @@ use crate::table::Group;
 /// After a prompt response, late ones are ignored for this long, so that the slow tail of a busy
 /// group takes the lock only a few times a second.
 const CALM_MICROS: u64 = 100_000;
+
+/// A request may be a long poll if it takes this long, and the times of its class vary widely. If
+/// they do not, it takes the longer time.
+const POLL_MIN: Duration = Duration::from_secs(1);
+const STEADY_POLL_MIN: Duration = Duration::from_secs(5);
 
 /// The most abandoned requests whose responses are awaited only to measure them.
 const MEASURED_MAX: u32 = 128;
@@ -329,6 +334,7 @@ impl AutoLimit {
             return;
         }
         let sample = ResponseWait::new(group, backend, profile, micros);
+        self.note_poll(&sample, group, now_micros);
         let counts = if is_watched {
             needed_worker(group, profile.class, is_served, micros)
         } else {
@@ -352,6 +358,7 @@ impl AutoLimit {
             has_response: false,
             ..ResponseWait::new(group, backend, profile, micros)
         };
+        self.note_poll(&sample, group, now_micros);
         if sample.is_late() {
             self.record(&sample, group, now_micros);
         } else if self.is_crowded() {
@@ -360,6 +367,27 @@ impl AutoLimit {
                     active.note_early_departure(sample.class);
                 }
             });
+        }
+    }
+
+    /// Learns how many long polls are usual, as long as no quick class is late.
+    fn note_poll(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
+        let least = if sample.is_reliable {
+            STEADY_POLL_MIN
+        } else {
+            POLL_MIN
+        };
+        if sample.took < least || !group.has_auto_limit() || !self.limited_classes().is_empty() {
+            return;
+        }
+        let is_quick = |class| {
+            let usual = group.history().usual_time(class);
+            group.history().is_prompt(class) && usual.is_some_and(|usual| usual < STEADY_POLL_MIN)
+        };
+        let watched = ClassSet::from_bits(self.watched.load(Relaxed));
+        if !watched.with(sample.class).iter().any(is_quick) {
+            self.queue
+                .record_poll(sample.class, sample.took, now_micros);
         }
     }
 
@@ -391,7 +419,9 @@ impl AutoLimit {
         }
         let sample = ResponseWait::new(group, backend, profile, micros);
         let state = self.state.lock();
-        if self.measured.load(Relaxed) >= MEASURED_MAX || !state.awaits_response(&sample) {
+        if self.measured.load(Relaxed) >= MEASURED_MAX
+            || !state.awaits_response(&sample, group.has_auto_limit())
+        {
             return None;
         }
         self.measured.fetch_add(1, Relaxed);
@@ -496,19 +526,20 @@ impl LimitSlot {
         let ended = self
             .limit
             .change(now_micros, |state| state.end_request(request, took));
-        let Some((room, sample)) = ended else {
+        let Some(EndedRequest { room, work }) = ended else {
             return;
         };
+        let queue = &self.limit.queue;
         // A cache hit has needed no worker.
-        if sample.has_response || sample.took > LATE_MIN {
-            self.limit
-                .queue
-                .record_work(&self.claim, sample, now_micros);
+        if work.has_response || work.took > LATE_MIN {
+            queue.record_work(&self.claim, work, now_micros);
         }
-        if room > 0 {
-            self.limit
-                .queue
-                .release_many_at(FreedCapacity::Request, room as u32, request.backend);
+        match room {
+            Some(0) => {}
+            Some(room) => {
+                queue.release_many_at(FreedCapacity::Request, room as u32, request.backend)
+            }
+            None => queue.open(),
         }
     }
 }

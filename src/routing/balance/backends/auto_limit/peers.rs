@@ -52,7 +52,7 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const VALID_FOR: Duration = Duration::from_millis(3500);
 
 /// More nodes are not counted, so that probes stay well within the time of a drain.
-const COUNT_MAX: u32 = 9;
+pub(super) const NODES_MAX: u32 = 10;
 
 /// What a node reports to the others about a group, once a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl PeerLimits {
     pub(super) fn count(&self, now: Duration) -> u32 {
         let [current, previous] = self.needs;
         self.need(now)
-            .map_or(0, |_| current.max(previous).min(COUNT_MAX))
+            .map_or(0, |_| current.max(previous).min(NODES_MAX - 1))
     }
 
     /// Records that this node has refuted the limit. The others may take longer for that, and must

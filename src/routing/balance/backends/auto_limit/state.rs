@@ -35,9 +35,16 @@ pub(super) struct LimitState {
     relapse_end: Duration,
     /// By when the requests that had waited for the last limit were sent. They went out together,
     /// so their responses come in the order of their delays, which would look like a rise.
-    released: Duration,
+    flushed: Duration,
     /// The name of the group, once the limit has been logged.
     logged_as: Option<Arc<str>>,
+}
+
+/// What the queue must know about a request that has ended.
+pub(super) struct EndedRequest {
+    /// How many more requests its backend may get; `None` if that is no longer limited.
+    pub(super) room: Option<usize>,
+    pub(super) work: WorkSample,
 }
 
 impl LimitState {
@@ -104,9 +111,9 @@ impl LimitState {
     }
 
     /// Reports whether the response to an abandoned request could show a growing delay.
-    pub(super) fn awaits_response(&self, sample: &ResponseWait) -> bool {
+    pub(super) fn awaits_response(&self, sample: &ResponseWait, has_key: bool) -> bool {
         let detector = self.detectors.get(&sample.scope());
-        detector.is_some_and(Detector::awaits_responses)
+        detector.is_some_and(|detector| detector.awaits_responses(has_key))
     }
 
     /// Lets time pass. Returns true if that has ended the limit.
@@ -150,7 +157,7 @@ impl LimitState {
         {
             return true;
         }
-        if sample.has_response && self.now.saturating_sub(sample.took) < self.released {
+        if sample.has_response && self.now.saturating_sub(sample.took) < self.flushed {
             return true;
         }
         let mut entry = match self.detectors.entry(sample.scope()) {
@@ -238,23 +245,27 @@ impl LimitState {
     }
 
     /// Ends a request under the limit, whose response `took` this long if it has needed a worker.
-    /// Returns the room at its backend, and what it shows about its work.
     pub(super) fn end_request(
         &mut self,
         request: SentRequest,
         took: Option<Duration>,
-    ) -> Option<(usize, WorkSample)> {
+    ) -> Option<EndedRequest> {
         let active = self.active.as_mut()?;
         match took {
             Some(took) => active.record_response(request, took, self.now),
             None => active.withdraw(request, self.now),
         }
-        if active.release_if_slower(request.backend, self.now) {
-            self.detectors.remove(&Some(request.backend));
-            self.released = self.now + LATE_MIN;
+        let work = active.work_sample(request, took, self.now);
+        if took.is_none() || !active.release_if_slower(request.backend, self.now) {
+            let room = Some(active.room(request.backend, self.now));
+            return Some(EndedRequest { room, work });
         }
-        let room = active.room(request.backend, self.now);
-        Some((room, active.work_sample(request, took, self.now)))
+        if !active.has_windows() {
+            self.deactivate(Conclusion::Refuted);
+        }
+        self.detectors.remove(&Some(request.backend));
+        self.flushed = self.now + LATE_MIN;
+        Some(EndedRequest { room: None, work })
     }
 
     pub(super) fn deactivate(&mut self, conclusion: Conclusion) {
@@ -275,7 +286,7 @@ impl LimitState {
             Duration::ZERO
         };
         self.detectors.clear();
-        self.released = self.now + LATE_MIN;
+        self.flushed = self.now + LATE_MIN;
         if let Some(name) = self.logged_as.take() {
             let reason = match conclusion {
                 Conclusion::Refuted => "has not become quicker with few requests",

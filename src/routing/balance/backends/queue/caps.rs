@@ -27,9 +27,13 @@ const REVIEW_MICROS: u64 = 500_000;
 const REST_FACTOR: u64 = 8;
 const REST_MICROS_MAX: u64 = 60_000_000;
 
-/// Without a fixed limit, caps relax this many times as fast, because the adaptive limit must end
-/// soon after its cause. Those of clients and those with pauses relax half as fast as that.
+/// Without a fixed limit, caps relax this many times as fast. The requests that wait for a cap keep
+/// the adaptive limit in force, which must end soon after its cause.
 const ADAPTIVE_SPEEDUP: u64 = 4;
+
+/// The speedup for a client or a paused URL that is a cause. Each time that its cap rises too far,
+/// the backends are full for as long as its requests take.
+const CAUTIOUS_SPEEDUP: u64 = 2;
 
 /// The lowest cap: a request in flight for this share of the time.
 const CAP_MIN: f32 = 1.0 / 16.0;
@@ -143,7 +147,7 @@ impl Caps {
         self.is_contested(key) && self.has_nearly_all(key, loads)
     }
 
-    /// Adjusts the caps under fixed limits, if that is due.
+    /// Adjusts the caps of a group without an active adaptive limit, if that is due.
     pub(super) fn review<'w, H: 'w>(
         &mut self,
         loads: &KeyLoads,
@@ -155,7 +159,11 @@ impl Caps {
         if !self.is_due(now_micros) {
             return;
         }
-        self.relax(loads, scarcity, now_micros);
+        let speed = match scarcity.places {
+            0 => ADAPTIVE_SPEEDUP,
+            _ => 1,
+        };
+        self.relax(loads, scarcity.stranded, |_, _| speed, now_micros);
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
             self.costs.clear();
@@ -196,7 +204,14 @@ impl Caps {
         now_micros: u64,
     ) {
         self.by_key.retain(|key, _| causes.contains(key));
-        self.relax(loads, Scarcity::default(), now_micros);
+        let speed = |key: KeyIndex, cap: &Cap| {
+            if key.is_client() || cap.has_pauses() {
+                CAUTIOUS_SPEEDUP
+            } else {
+                ADAPTIVE_SPEEDUP
+            }
+        };
+        self.relax(loads, 0, speed, now_micros);
         let held: Vec<_> = causes.iter().map(|key| (*key, loads.usage(*key))).collect();
         let client = Heaviest::find(KeyIndex::clients(), loads, 0);
         for url in KeyIndex::urls() {
@@ -256,10 +271,17 @@ impl Caps {
     }
 
     /// Begins a review: raises the caps, and removes those that are no longer needed.
-    fn relax(&mut self, loads: &KeyLoads, scarcity: Scarcity, now_micros: u64) {
+    fn relax(
+        &mut self,
+        loads: &KeyLoads,
+        stranded: u32,
+        speed: impl Fn(KeyIndex, &Cap) -> u64,
+        now_micros: u64,
+    ) {
         self.reviewed_micros = now_micros;
-        self.by_key
-            .retain(|key, cap| cap.relax(*key, loads.usage(*key), scarcity, now_micros));
+        self.by_key.retain(|key, cap| {
+            cap.relax(loads.usage(*key), stranded, speed(*key, cap), now_micros)
+        });
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
     }
 
@@ -285,7 +307,9 @@ impl Caps {
             if has_nothing && (client.is_major || is_local) && !is_capped {
                 waits.for_client = waits.for_client.max(waited);
             }
-            if !(has_nothing || client.may_be_proxy(claim.key())) || is_local {
+            // Otherwise two caps could keep each other low.
+            let waits_for_own_cap = scarcity.places == 0 && self.is_reached(claim.key(), loads);
+            if !(has_nothing || client.may_be_proxy(claim.key())) || is_local || waits_for_own_cap {
                 continue;
             }
             let outweighs = |key| self.outweighs(key, claim.url(), loads);
@@ -370,22 +394,11 @@ impl Cap {
 
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
     /// slower it rises. Returns false if it is no longer needed.
-    fn relax(
-        &mut self,
-        key: KeyIndex,
-        usage: IntervalLoad,
-        scarcity: Scarcity,
-        now_micros: u64,
-    ) -> bool {
-        let speed = match scarcity.places {
-            0 if key.is_client() || self.has_pauses() => ADAPTIVE_SPEEDUP / 2,
-            0 => ADAPTIVE_SPEEDUP,
-            _ => 1,
-        };
+    fn relax(&mut self, usage: IntervalLoad, stranded: u32, speed: u64, now_micros: u64) -> bool {
         let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros / speed;
         let is_unused = 2 * usage.in_flight < self.in_flight_max as u32;
-        let is_quick = usage.begun > 2 * usage.in_flight.max(1)
-            || (1..=scarcity.stranded).contains(&usage.long());
+        let is_quick =
+            usage.begun > 2 * usage.in_flight.max(1) || (1..=stranded).contains(&usage.long());
         if is_unused && !is_resting || is_quick {
             return false;
         }

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::claim::{Claim, KeyIndex};
+use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{ClassSet, WORK_MILLIS_MIN};
 
@@ -23,16 +24,20 @@ use crate::backends::judgement::{ClassSet, WORK_MILLIS_MIN};
 /// a costly client only once in ten seconds.
 const MEMORY: f64 = 45.0;
 
-/// A response shows the delay for this long, or for as long as the request that it is used for.
+/// To estimate the delay of a request, responses count from this long before its end, or from its
+/// start if that is earlier.
 const DELAY_MEMORY: Duration = Duration::from_secs(5);
+
+/// A request that has met a delay of this many seconds counts half for the work of its kind.
+const UNCERTAIN_DELAY: f64 = 0.5;
 
 /// The causes are enough once they have this share of the weight.
 const ENOUGH_SHARE: f64 = 0.7;
 
-/// The least share of a cause. A URL class that takes its usual time needs the larger one, because
+/// The least share of a cause. A URL class that takes its usual time needs a major one, because
 /// most sites have a slow URL that does no harm.
 const SHARE_MIN: f64 = 0.02;
-const USUAL_SHARE_MIN: f64 = 0.25;
+const MAJOR_SHARE: f64 = 0.25;
 
 /// A cause keeps its cap until it misses those shares by this much.
 const HYSTERESIS: f64 = 0.12;
@@ -69,6 +74,9 @@ pub(super) struct Causes {
     /// By URL class and client.
     clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
     aged_micros: u64,
+    polls: UsualPolls,
+    /// The time that the counts cover, which is less than [`MEMORY`] at first.
+    span: f64,
 }
 
 #[derive(Default)]
@@ -85,19 +93,41 @@ struct UrlDemand {
 struct Demand {
     waited: f64,
     ended: f64,
-    /// The sum of the logarithms of the work of those that have ended. A geometric mean is hardly
-    /// moved by the few that have met a sudden delay.
+    /// The sums for a weighted geometric mean of the work of those that have ended. Such a mean is
+    /// hardly moved by the few that have met a sudden delay.
     work_logs: f64,
+    certainty: f64,
 }
 
 /// A client or URL class that may be a cause.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 struct Suspect {
+    kind: SuspectKind,
     work: f64,
+    requests: f64,
     weight: f64,
+    /// The backend time that its requests need together.
+    load: f64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SuspectKind {
+    /// Its requests are far slower than those of the other users of a URL class.
+    SlowClient,
+    /// It sends most requests of a URL class.
+    BusyClient,
+    /// It had no usual time before the limit.
+    NewUrl,
+    /// Its requests need far more than the usual time.
+    SlowedUrl,
+    UsualUrl,
 }
 
 impl Causes {
+    pub(super) fn usual_polls(&mut self) -> &mut UsualPolls {
+        &mut self.polls
+    }
+
     pub(super) fn count_waiting(&mut self, claim: &Claim, now_micros: u64) {
         self.age(now_micros);
         self.add(claim, |demand| demand.waited += 1.0);
@@ -110,9 +140,10 @@ impl Causes {
         // Without another response, a delay is more likely than more work.
         let delay = self
             .delay(sample.took.max(DELAY_MEMORY), now_micros)
-            .unwrap_or(took - usual.unwrap_or(took));
+            .unwrap_or(took - usual.unwrap_or(took))
+            .max(0.0);
         let least = usual.unwrap_or(f64::from(WORK_MILLIS_MIN) / 1000.0);
-        let mut work = (took - delay.max(0.0)).max(least.min(took));
+        let mut work = (took - delay).max(least.min(took));
         let url = self.urls.entry(claim.url()).or_default();
         url.usual = usual;
         if sample.has_response {
@@ -122,10 +153,12 @@ impl Causes {
         } else {
             work = work.max(url.demand.work().unwrap_or(0.0));
         }
-        self.add(claim, |demand| *demand = demand.with(work));
+        let certainty = 1.0 / (1.0 + delay / UNCERTAIN_DELAY);
+        self.add(claim, |demand| *demand = demand.with(work, certainty));
     }
 
-    /// Returns the causes. A class among the `polls` is none if its requests take very long.
+    /// Returns the causes, slowest first. Classes that may be `polls` are left out if their requests
+    /// take very long.
     pub(super) fn find(
         &mut self,
         polls: ClassSet,
@@ -134,30 +167,34 @@ impl Causes {
     ) -> Vec<KeyIndex> {
         self.age(now_micros);
         let mut suspects = BTreeMap::new();
-        for &url in self.urls.keys() {
+        for url in KeyIndex::urls().filter(|url| self.urls.contains_key(url)) {
             self.add_suspects(url, &has_cap, &mut suspects);
         }
-        let poll_time = AbandonedWork::HELD_MAX.as_secs_f64();
-        suspects.retain(|key, one| one.work < poll_time || !key.is_in(polls));
+        suspects.retain(|&key, one| {
+            // A flood of about that duration must not keep losing its cap.
+            let margin = if has_cap(key) { 1.5 } else { 1.0 };
+            let is_long = one.work >= margin * AbandonedWork::HELD_MAX.as_secs_f64();
+            let (rate, in_flight) = (one.requests / self.span, one.load / self.span);
+            !(is_long && key.is_in(polls) || self.polls.are_usual(key, rate, in_flight))
+        });
         let mut suspects = Vec::from_iter(suspects);
         suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
-        let quickest = suspects.last().map_or(0.0, |(_, one)| one.work);
         let total: f64 = suspects.iter().map(|(_, one)| one.weight).sum();
         let mut causes = Vec::new();
         let mut explained = 0.0;
-        for (key, suspect) in suspects {
+        for (index, &(key, suspect)) in suspects.iter().enumerate() {
             let margin = if has_cap(key) { HYSTERESIS } else { 0.0 };
-            let usual = self.urls.get(&key).and_then(|url| url.usual);
-            let is_usual = usual.is_some_and(|usual| suspect.work < SLOW_URL_FACTOR * usual);
-            let share_min = if is_usual {
-                USUAL_SHARE_MIN - margin
-            } else {
-                SHARE_MIN
-            };
             let share = suspect.weight / total;
-            // A cap on a URL class helps only those that are far quicker.
-            let can_help = key.is_client() || suspect.work > SLOW_URL_FACTOR * quickest;
-            if explained < ENOUGH_SHARE + margin && share > share_min && can_help {
+            let share_min = match suspect.kind {
+                SuspectKind::UsualUrl => MAJOR_SHARE - margin,
+                _ => SHARE_MIN,
+            };
+            let is_needed = explained < ENOUGH_SHARE + margin && share > share_min;
+            // Slower requests may be polls, which must not hide a flood.
+            let is_hidden = matches!(suspect.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
+                && share > (MAJOR_SHARE - margin) * (1.0 - explained);
+            let others = suspects[index..].iter().map(|(_, other)| other);
+            if (is_needed || is_hidden) && suspect.can_make_room_for(others) {
                 causes.push(key);
             }
             explained += share;
@@ -165,8 +202,8 @@ impl Causes {
         causes
     }
 
-    /// Returns the delay of the class with the quickest responses, among those that have had one
-    /// `within` this time. Any other may have become slow by itself.
+    /// Returns the delay that responses have had `within` this time. Only the quickest class counts,
+    /// because any other may have become slow by itself.
     fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
         let is_recent = |url: &&UrlDemand| {
             Duration::from_micros(now_micros.abs_diff(url.responded_micros)) < within
@@ -193,25 +230,31 @@ impl Causes {
             .collect();
         users.sort_by(|one, other| other.2.total_cmp(&one.2));
         let (slow_count, mut rest) = class.split(users.iter().map(|(_, own, _)| *own));
-        for (index, (client, own, mut work)) in users.into_iter().enumerate() {
-            if index >= slow_count {
-                let others = rest.without(own);
-                let is_majority = own.requests() >= others.requests() && others.ended >= 0.5;
-                // The users behind a proxy would lose their quick requests too.
-                if !is_majority || self.has_far_quicker(client, work) {
-                    continue;
-                }
+        for (index, (client, own, work)) in users.into_iter().enumerate() {
+            let others = rest.without(own);
+            let is_majority = own.requests() >= others.requests() && others.ended >= 0.5;
+            // A client with quick requests too may be a proxy, whose users a cap would harm.
+            let kind = if index < slow_count {
+                SuspectKind::SlowClient
+            } else if is_majority && !self.has_far_quicker(client, work) {
                 rest = others;
-                // So that it is blamed before its URL class.
-                work *= SLOW_CLIENT_FACTOR;
-            }
-            let suspect = suspects.entry(client).or_default();
-            suspect.work = suspect.work.max(work);
-            suspect.weight += own.weight(own.work().unwrap_or(work));
+                SuspectKind::BusyClient
+            } else {
+                continue;
+            };
+            let suspect = Suspect::new(kind, own, work);
+            let entry = suspects.entry(client);
+            entry
+                .and_modify(|known| known.add(suspect))
+                .or_insert(suspect);
         }
         if let Some(work) = class.work_of(rest) {
-            let weight = rest.weight(work);
-            suspects.insert(url, Suspect { work, weight });
+            let kind = match class.usual {
+                None => SuspectKind::NewUrl,
+                Some(usual) if work < SLOW_URL_FACTOR * usual => SuspectKind::UsualUrl,
+                Some(_) => SuspectKind::SlowedUrl,
+            };
+            suspects.insert(url, Suspect::new(kind, rest, work));
         }
     }
 
@@ -227,7 +270,7 @@ impl Causes {
         add(self.clients.entry((claim.url(), claim.key())).or_default());
     }
 
-    /// Lets time pass, and once a second forgets all but the clients with the most work.
+    /// Lets time pass, and once a second forgets all but the heaviest clients.
     fn age(&mut self, now_micros: u64) {
         let seconds = now_micros.abs_diff(self.aged_micros) as f64 / 1e6;
         if seconds < 1.0 {
@@ -236,25 +279,31 @@ impl Causes {
         self.aged_micros = now_micros;
         let kept = (-seconds / MEMORY).exp();
         self.urls.retain(|_, url| url.demand.fade(kept));
+        self.span = if self.urls.is_empty() {
+            1.0
+        } else {
+            (self.span + seconds) * kept
+        };
+        self.polls.suspend(now_micros);
         self.clients.retain(|_, demand| demand.fade(kept));
         if self.clients.len() <= CLIENTS_MAX {
             return;
         }
-        let total_work = |((url, _), own): &((KeyIndex, KeyIndex), Demand)| {
+        let weight = |((url, _), own): &((KeyIndex, KeyIndex), Demand)| {
             let work = own.work().or_else(|| self.urls.get(url)?.demand.work());
-            own.requests() * work.unwrap_or(0.0)
+            own.weight(work.unwrap_or(0.0))
         };
         let mut clients = Vec::from_iter(std::mem::take(&mut self.clients));
         clients.select_nth_unstable_by(CLIENTS_MAX, |one, other| {
-            total_work(other).total_cmp(&total_work(one))
+            weight(other).total_cmp(&weight(one))
         });
         self.clients = clients.into_iter().take(CLIENTS_MAX).collect();
     }
 }
 
 impl UrlDemand {
-    /// Takes the most `users`, slowest first, that are all far slower than the rest of the class.
-    /// Returns their number, and that rest.
+    /// Returns how many of its `users` are far slower than the rest of the class, and that rest.
+    /// The slowest user must come first.
     fn split(&self, users: impl Iterator<Item = Demand>) -> (usize, Demand) {
         let mut rest = self.demand;
         let mut split = (0, rest);
@@ -269,10 +318,53 @@ impl UrlDemand {
         split
     }
 
-    /// Returns the work of a `part` of the class. The usual time counts as one of its requests,
-    /// because under a cap, only the patient ones of a flood may get through.
+    /// Returns the work of a `part` of the class. The usual time counts as one more request.
+    /// Otherwise a capped class would look slow if only the requests of a patient flood get through.
     fn work_of(&self, part: Demand) -> Option<f64> {
-        self.usual.map_or(part, |usual| part.with(usual)).work()
+        self.usual
+            .map_or(part, |usual| part.with(usual, 1.0))
+            .work()
+    }
+}
+
+impl Suspect {
+    fn new(kind: SuspectKind, demand: Demand, work: f64) -> Suspect {
+        // A busy client is blamed before its URL class.
+        let is_busy = kind == SuspectKind::BusyClient;
+        Suspect {
+            kind,
+            work: if is_busy {
+                SLOW_CLIENT_FACTOR * work
+            } else {
+                work
+            },
+            requests: demand.requests(),
+            weight: demand.weight(work),
+            load: demand.requests() * work,
+        }
+    }
+
+    /// Adds the requests of the same client to another URL class.
+    fn add(&mut self, other: Suspect) {
+        if other.kind == SuspectKind::SlowClient {
+            self.kind = other.kind;
+        }
+        self.work = self.work.max(other.work);
+        self.requests += other.requests;
+        self.weight += other.weight;
+        self.load += other.load;
+    }
+
+    /// Reports whether a cap would be of use to the `others`. That of a URL class helps only far
+    /// quicker ones, and a class that has not changed does not give way to a flood of those.
+    fn can_make_room_for<'s>(self, others: impl Iterator<Item = &'s Suspect>) -> bool {
+        let quicker = others.filter(|other| SLOW_URL_FACTOR * other.work < self.work);
+        let largest_load = quicker.map(|other| other.load).reduce(f64::max);
+        match self.kind {
+            SuspectKind::SlowClient | SuspectKind::BusyClient => true,
+            SuspectKind::NewUrl | SuspectKind::SlowedUrl => largest_load.is_some(),
+            SuspectKind::UsualUrl => largest_load.is_some_and(|load| load <= self.load),
+        }
     }
 }
 
@@ -284,7 +376,7 @@ impl Demand {
 
     /// Returns the typical work of a request, if one has ended lately.
     fn work(self) -> Option<f64> {
-        (self.ended > 0.01).then(|| (self.work_logs / self.ended).exp())
+        (self.certainty > 1e-4).then(|| (self.work_logs / self.certainty).exp())
     }
 
     fn weight(self, work: f64) -> f64 {
@@ -292,10 +384,11 @@ impl Demand {
     }
 
     /// Adds a request that has ended.
-    fn with(self, work: f64) -> Demand {
+    fn with(self, work: f64, certainty: f64) -> Demand {
         Demand {
             ended: self.ended + 1.0,
-            work_logs: self.work_logs + work.max(0.001).ln(),
+            work_logs: self.work_logs + certainty * work.max(0.001).ln(),
+            certainty: self.certainty + certainty,
             ..self
         }
     }
@@ -305,6 +398,7 @@ impl Demand {
             waited: self.waited - part.waited,
             ended: self.ended - part.ended,
             work_logs: self.work_logs - part.work_logs,
+            certainty: self.certainty - part.certainty,
         }
     }
 
@@ -313,6 +407,7 @@ impl Demand {
         self.waited *= kept;
         self.ended *= kept;
         self.work_logs *= kept;
+        self.certainty *= kept;
         self.requests() > 0.1
     }
 }

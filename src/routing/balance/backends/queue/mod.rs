@@ -8,6 +8,7 @@ pub(super) mod loads;
 mod losses;
 pub mod scheduler;
 mod upkeep;
+mod usual_polls;
 mod wait_queue;
 
 // `wait_queue.rs` imports its locks and atomics from its parent module, so that

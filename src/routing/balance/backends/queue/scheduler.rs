@@ -31,7 +31,7 @@ use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
-use crate::backends::judgement::ClassSet;
+use crate::backends::judgement::{ClassSet, UrlClass};
 
 const PRIORITIES: usize = Priority::ALL.len();
 /// Number of slots that a priority gets for each slot of the lower ones.
@@ -425,7 +425,7 @@ impl<H> QueueScheduler<H> {
         }
     }
 
-    /// Adjusts the caps under fixed limits, or removes them if there is no `scarcity`.
+    /// Adjusts the caps, or removes them if there is no `scarcity`.
     pub(crate) fn review_caps(&mut self, scarcity: Option<Scarcity>, now_micros: u64) {
         match scarcity {
             Some(scarcity) => {
@@ -445,6 +445,12 @@ impl<H> QueueScheduler<H> {
             self.caps
                 .review_causes(&causes, &self.loads, waiting, pressure, now_micros);
         }
+    }
+
+    pub(crate) fn record_poll(&mut self, class: UrlClass, took: Duration, now_micros: u64) {
+        self.causes
+            .usual_polls()
+            .record(class.into(), took, now_micros);
     }
 
     pub(crate) fn record_work(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {

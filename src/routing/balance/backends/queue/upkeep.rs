@@ -127,18 +127,14 @@ impl ContendedGroup {
         let pressure = self.limit.run_timers(now_micros);
         let was_limiting = std::mem::replace(&mut self.is_limiting, pressure.is_some());
         let has_fixed_limit = self.scarcity.places > 0;
-        match pressure {
-            // The cause of a delay may never have to wait at this node.
-            Some(pressure) if !has_fixed_limit => {
-                self.queue.review_causes(pressure, self.polls, now_micros);
-            }
-            Some(_) | None if self.is_limiting || self.queue.is_contended() => {
-                // The caps of the adaptive limit begin with its proof, and end with it.
-                let is_adaptive = was_limiting || !self.limit.limited_classes().is_empty();
-                let scarcity = (has_fixed_limit || !is_adaptive).then_some(self.scarcity);
-                self.queue.review_caps(scarcity, now_micros);
-            }
-            Some(_) | None => {}
+        if let Some(pressure) = pressure.filter(|_| !has_fixed_limit) {
+            // Even with an empty queue, because the cause of a delay may never wait at this node.
+            self.queue.review_causes(pressure, self.polls, now_micros);
+        } else if self.is_limiting || self.queue.is_contended() {
+            // The caps of the adaptive limit begin with its proof, and end with it.
+            let is_adaptive = was_limiting || !self.limit.limited_classes().is_empty();
+            let scarcity = (has_fixed_limit || !is_adaptive).then_some(self.scarcity);
+            self.queue.review_caps(scarcity, now_micros);
         }
         self.is_limiting || self.queue.is_contended()
     }

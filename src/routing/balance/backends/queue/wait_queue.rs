@@ -19,6 +19,7 @@ use std::fmt::{Debug, Formatter};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{OnceLock, PoisonError};
 use std::task::Waker;
+use std::time::Duration;
 
 use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::slab::Key;
@@ -27,7 +28,7 @@ use weir_config::{Priority, QueueOrder};
 use super::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
 use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
-use crate::backends::judgement::ClassSet;
+use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::limit::LimitReached;
 use crate::backends::queue::caps::{Pressure, Scarcity};
 use crate::backends::queue::causes::WorkSample;
@@ -191,6 +192,11 @@ impl WaitQueue {
             scheduler.review_causes(pressure, polls, now_micros);
             self.0.has_caps.store(scheduler.has_caps(), Relaxed);
         });
+    }
+
+    /// Records a request that may be a long poll, while the backends keep up.
+    pub(crate) fn record_poll(&self, class: UrlClass, took: Duration, now_micros: u64) {
+        self.lock().record_poll(class, took, now_micros);
     }
 
     /// Records how long a request under the adaptive limit has taken.
