@@ -116,6 +116,8 @@ pub struct LimitMessage {
     pub is_proved: bool,
     /// True if a response has just taken about the usual time.
     pub is_undelayed: bool,
+    /// True if the limit has just ended, because the backends have become slower.
+    pub is_refuted: bool,
     /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
     /// the latest response was late.
     pub micros: u32,
@@ -127,7 +129,8 @@ impl From<LimitMessage> for SharedBackendStats {
             key: message.key,
             responses: u16::from(message.is_needed)
                 | (u16::from(message.is_proved) << 1)
-                | (u16::from(message.is_undelayed) << 2),
+                | (u16::from(message.is_undelayed) << 2)
+                | (u16::from(message.is_refuted) << 3),
             latency_micros: message.micros,
             ..SharedBackendStats::default()
         }
@@ -141,6 +144,7 @@ impl From<SharedBackendStats> for LimitMessage {
             is_needed: record.responses & 1 != 0,
             is_proved: record.responses & 2 != 0,
             is_undelayed: record.responses & 4 != 0,
+            is_refuted: record.responses & 8 != 0,
             micros: record.latency_micros,
         }
     }

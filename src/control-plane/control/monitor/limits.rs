@@ -68,12 +68,14 @@ fn to_message(key: u64, report: LimitReport) -> LimitMessage {
     let (need, time) = match report {
         LimitReport::Delay(delay) => (None, delay),
         LimitReport::Need(need) => (Some(need), need.patience),
+        LimitReport::Refutation => (None, Duration::ZERO),
     };
     LimitMessage {
         key,
         is_needed: need.is_some(),
         is_proved: need.is_some_and(|need| need.is_proved),
         is_undelayed: need.is_some_and(|need| need.is_undelayed),
+        is_refuted: report == LimitReport::Refutation,
         micros: time.as_micros().try_into().unwrap_or(u32::MAX),
     }
 }
@@ -86,6 +88,8 @@ fn to_report(message: LimitMessage) -> LimitReport {
             is_undelayed: message.is_undelayed,
             patience: time,
         })
+    } else if message.is_refuted {
+        LimitReport::Refutation
     } else {
         LimitReport::Delay(time)
     }

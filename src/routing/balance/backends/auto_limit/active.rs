@@ -547,6 +547,12 @@ impl ActiveLimit {
         self.is_shared() && sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
     }
 
+    /// Reports whether its responses confirm another node that has found the backends slower.
+    pub(super) fn is_slower_too(&self, now: Duration) -> bool {
+        let reference = self.classes.reference(now);
+        self.is_proved() && reference.is_some_and(|class| self.classes[class].has_long_delay(now))
+    }
+
     /// Reports whether it began with a growing delay, which has gone.
     pub(super) fn has_cured_queue(&self, now: Duration) -> bool {
         let reference = self.classes.reference(now);

@@ -177,6 +177,11 @@ impl ClassTimes {
         now.saturating_sub(self.undelayed)
     }
 
+    /// Reports whether no node has had a response in about the usual time for long.
+    pub(super) fn has_long_delay(self, now: Duration) -> bool {
+        now >= self.delay.began + STANDING_DELAY
+    }
+
     /// Reports whether the delay is still recent enough to be the queue of other nodes.
     pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
         !self.delay.has_outlasted_queue(now)

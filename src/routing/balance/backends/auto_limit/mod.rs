@@ -198,7 +198,9 @@ impl AutoLimit {
     /// Records the report of another node. While that needs the limit, two late requests start it
     /// here, and a proved one stays in force.
     pub fn receive(&self, report: LimitReport, now_micros: u64) {
-        self.change(now_micros, |state| state.receive(report));
+        if self.change(now_micros, |state| state.receive(report)) {
+            self.queue.open();
+        }
     }
 
     /// Ends the limit if `group` no longer has the key, so that its caps hold no request back.

@@ -61,6 +61,8 @@ pub enum LimitReport {
     /// in time that the delay grows.
     Delay(Duration),
     Need(LimitNeed),
+    /// It has just ended a proved limit, because the backends have become slower.
+    Refutation,
 }
 
 /// A node needs the limit of a group, by its own evidence.
@@ -86,10 +88,16 @@ pub(super) struct PeerLimits {
     needs: [u32; 2],
     /// Until when only a proof counts.
     doubt_end: Duration,
+    /// When this node has refuted a proved limit, unless it has started another since.
+    refuted: Option<Duration>,
 }
 
 impl PeerLimits {
     pub(super) fn receive(&mut self, need: LimitNeed, now: Duration) {
+        // The proof of the others is from the time before the backends became slower.
+        if self.refuted.is_some() && now < self.doubt_end {
+            return;
+        }
         if now.as_secs() > self.second {
             let is_next = now.as_secs() == self.second + 1;
             self.needs = [0, if is_next { self.needs[0] } else { 0 }];
@@ -123,10 +131,22 @@ impl PeerLimits {
 
     /// Records that this node has refuted the limit. The others may take longer for that, and must
     /// not start it again meanwhile.
-    pub(super) fn note_refutation(&mut self, now: Duration) {
+    pub(super) fn note_refutation(&mut self, was_proved: bool, now: Duration) {
         *self = PeerLimits {
             doubt_end: now + DRAIN_MAX,
+            refuted: was_proved.then_some(now),
             ..PeerLimits::default()
         };
+    }
+
+    /// Records that this node has started a limit, so that it listens to the others again.
+    pub(super) fn note_start(&mut self) {
+        self.refuted = None;
+    }
+
+    /// Returns the report of a recent refutation.
+    pub(super) fn refutation(&self, now: Duration) -> Option<LimitReport> {
+        let is_recent = self.refuted.is_some_and(|time| now < time + VALID_FOR);
+        is_recent.then_some(LimitReport::Refutation)
     }
 }

@@ -61,6 +61,9 @@ impl LimitState {
     }
 
     pub(super) fn activate(&mut self, active: ActiveLimit) {
+        if active.phase() != LimitPhase::Testing {
+            self.peers.note_start();
+        }
         self.active = Some(Box::new(active));
     }
 
@@ -68,11 +71,23 @@ impl LimitState {
         let delays = self.detectors.values_mut().filter_map(Detector::take_delay);
         let delay = delays.max().map(LimitReport::Delay);
         let need = self.active().and_then(|active| active.need(self.now));
-        need.map(LimitReport::Need).or(delay)
+        need.map(LimitReport::Need)
+            .or(self.peers.refutation(self.now))
+            .or(delay)
     }
 
-    pub(super) fn receive(&mut self, report: LimitReport) {
+    /// Returns true if the report has ended the limit.
+    pub(super) fn receive(&mut self, report: LimitReport) -> bool {
         match report {
+            LimitReport::Refutation => {
+                if self
+                    .active()
+                    .is_some_and(|active| active.is_slower_too(self.now))
+                {
+                    self.deactivate(Conclusion::Refuted);
+                    return true;
+                }
+            }
             LimitReport::Need(need) => {
                 self.peers.receive(need, self.now);
                 if let Some(active) = self.active.as_mut().filter(|_| need.is_undelayed) {
@@ -85,6 +100,7 @@ impl LimitState {
                 }
             }
         }
+        false
     }
 
     /// Returns the classes whose prompt responses must be recorded.
@@ -277,7 +293,8 @@ impl LimitState {
             return;
         }
         if conclusion == Conclusion::Refuted {
-            self.peers.note_refutation(self.now);
+            self.peers
+                .note_refutation(active.phase() == LimitPhase::Limiting, self.now);
         }
         let was_queue = conclusion == Conclusion::Recovered && active.has_cured_queue(self.now);
         self.relapse_end = if was_queue {

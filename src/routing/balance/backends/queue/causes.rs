@@ -180,9 +180,14 @@ impl Causes {
         let mut suspects = Vec::from_iter(suspects);
         suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
         let total: f64 = suspects.iter().map(|(_, one)| one.weight).sum();
+        let least = suspects.last().map_or(0.0, |(_, one)| one.work);
+        let all = suspects.iter().map(|(_, one)| *one);
+        let quickest: Vec<_> = all
+            .filter(|one| one.work <= SLOW_URL_FACTOR * least)
+            .collect();
         let mut causes = Vec::new();
         let mut explained = 0.0;
-        for (index, &(key, suspect)) in suspects.iter().enumerate() {
+        for (key, suspect) in suspects {
             let margin = if has_cap(key) { HYSTERESIS } else { 0.0 };
             let share = suspect.weight / total;
             let share_min = match suspect.kind {
@@ -193,8 +198,7 @@ impl Causes {
             // Slower requests may be polls, which must not hide a flood.
             let is_hidden = matches!(suspect.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
                 && share > (MAJOR_SHARE - margin) * (1.0 - explained);
-            let others = suspects[index..].iter().map(|(_, other)| other);
-            if (is_needed || is_hidden) && suspect.can_make_room_for(others) {
+            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest) {
                 causes.push(key);
             }
             explained += share;
@@ -355,10 +359,13 @@ impl Suspect {
         self.load += other.load;
     }
 
-    /// Reports whether a cap would be of use to the `others`. That of a URL class helps only far
-    /// quicker ones, and a class that has not changed does not give way to a flood of those.
-    fn can_make_room_for<'s>(self, others: impl Iterator<Item = &'s Suspect>) -> bool {
-        let quicker = others.filter(|other| SLOW_URL_FACTOR * other.work < self.work);
+    /// Reports whether a cap would be of use to the `quickest` requests, which cannot get one. A
+    /// URL class must be far slower than those. If it has not changed, it does not give way to a
+    /// flood of them.
+    fn can_make_room_for(self, quickest: &[Suspect]) -> bool {
+        let quicker = quickest
+            .iter()
+            .filter(|other| SLOW_URL_FACTOR * other.work < self.work);
         let largest_load = quicker.map(|other| other.load).reduce(f64::max);
         match self.kind {
             SuspectKind::SlowClient | SuspectKind::BusyClient => true,

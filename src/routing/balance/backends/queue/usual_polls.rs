@@ -16,7 +16,7 @@ const MEMORY: f64 = 20.0;
 const GRACE: f64 = 45.0;
 
 /// Up to this many times as many polls as before are usual.
-const TOLERANCE: f64 = 2.0;
+const TOLERANCE: f64 = 3.0;
 
 #[derive(Default)]
 pub(super) struct UsualPolls {
