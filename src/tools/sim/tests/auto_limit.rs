@@ -169,6 +169,79 @@ fn slower_url_does_not_shield_a_flood_through_ten_nodes() {
     assert!(served > 0.8, "{served}");
 }
 
+/// Each node sees the client once in ten seconds, and the pages look slow beside the quick URL.
+#[test]
+#[ignore = "takes a while"]
+fn flood_of_one_client_does_not_get_its_url_paused_for_everyone() {
+    let scenario = load(&format!(
+        "warmup = '210s'\nduration = '150s'\n{}\ngroup.requests_max = 'auto'\n\
+         traffic = {{ rate = 5, patience = '2s', kind = [\n\
+           {{ name = 'quick', url = 4, rate = 5, measured = false, {} }},\n\
+           {{ name = 'flood', url = 0, rate = 1, at = '60s', keys = 1, patience = '30s', \
+              measured = false, {} }},\n\
+         ] }}",
+        site(10, 4, "200ms"),
+        work("25ms"),
+        work("4s"),
+    ));
+    for seed in 1..=3 {
+        let served = run(&scenario, &weir(&scenario, "adaptive"), seed).availability();
+        assert!(served > 0.8, "seed {seed}: {served}");
+    }
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn long_polls_neither_hide_a_flood_nor_wait_for_it() {
+    let polls = "{ name = 'polls', url = 7, rate = 40, poll = '8s', patience = '1m' },";
+    let flood = format!("rate = 16, keys = 500, patience = '30s', {}", work("1s"));
+    for nodes in [1, 3] {
+        let site = site(nodes, 8, "100ms");
+        let served = served_in_flood(&site, "rate = 20, patience = '1s'", polls, &flood, 1);
+        assert!(served > 0.95, "{nodes} nodes: {served}");
+    }
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn second_flood_is_held_back_beside_a_slower_one() {
+    let second = format!(
+        "{{ name = 'second', url = 8, rate = 18, keys = 500, at = '120s', patience = '30s', \
+            measured = false, {} }},",
+        work("1s")
+    );
+    let flood = format!("rate = 3, keys = 500, patience = '30s', {}", work("4s"));
+    let site = site(5, 12, "200ms");
+    let served = served_in_flood(&site, "rate = 15, patience = '2s'", &second, &flood, 1);
+    assert!(served > 0.9, "{served}");
+}
+
+/// One of three backends stays slower, or the only one.
+#[test]
+#[ignore = "takes a while"]
+fn limit_ends_after_a_flood_although_a_backend_stays_a_second_slower() {
+    for (nodes, backends, policy) in [(1, 3, "maglev"), (4, 3, "maglev"), (3, 1, "adaptive")] {
+        let scenario = load(&format!(
+            "warmup = '180s'\nduration = '60s'\nnodes.count = {nodes}\n{}\n\
+             traffic = {{ rate = 20, patience = '2s', kind = [\n\
+               {{ name = 'flood', url = 5, rate = {}, at = '30s', lasts = '40s', keys = 500, \
+                  measured = false, {} }},\n\
+             ] }}\n\
+             backends = [{{ count = {backends}, capacity = 48, discipline = 'queue' }}]\n\
+             failure = [{{ kind = 'delay', backend = 0, by = '1s', at = '60s' }}]\n\
+             group.requests_max = 'auto'",
+            work("100ms"),
+            72 * backends,
+            work("1s"),
+        ));
+        for seed in 1..=3 {
+            let end = run(&scenario, &weir(&scenario, policy), seed).limited_until;
+            let has_ended = end.is_some_and(|end| end < 180.0);
+            assert!(has_ended, "{nodes} nodes, {policy}, seed {seed}: {end:?}");
+        }
+    }
+}
+
 /// The database stays slower, which delays the quick URL by far more than its usual time.
 #[test]
 #[ignore = "takes a while"]

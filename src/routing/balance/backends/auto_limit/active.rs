@@ -15,6 +15,7 @@ use super::class_times::ClassTimes;
 use super::classes::LimitedClasses;
 use super::detector::Evidence;
 use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
+use super::state::Conclusion;
 use super::window::{PendingRequest, Window};
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
@@ -105,15 +106,6 @@ pub(super) struct SentRequest {
     number: u64,
     met_no_queue: bool,
     sent: Duration,
-}
-
-/// Why a limit is over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Conclusion {
-    /// The backends were slow without a queue, or did not show in time that they had one.
-    Refuted,
-    Recovered,
-    TurnedOff,
 }
 
 impl ActiveLimit {
@@ -223,6 +215,8 @@ impl ActiveLimit {
         (self.is_proved() || is_delayed).then_some(Pressure {
             is_late: reference.is_some_and(|class| self.classes[class].is_too_late(now)),
             is_delayed,
+            patience: self.evidence.patience,
+            has_small_windows: self.is_proved() && self.has_small_windows(),
         })
     }
 
@@ -509,6 +503,11 @@ impl ActiveLimit {
         self.last_until(now + HARM_MEMORY);
     }
 
+    /// Counts the length of delays from now on, because their cause is still in the backends.
+    pub(super) fn restart_delays(&mut self, now: Duration) {
+        self.classes.restart_delays(now);
+    }
+
     pub(super) fn prolong(&mut self, now: Duration) {
         self.last_until(now + IDLE_MAX);
     }
@@ -543,8 +542,7 @@ impl ActiveLimit {
     /// Reports whether other nodes need the limit too, and leave only small windows to this one.
     /// Larger ones can still shrink, so the rules for many nodes would only do harm.
     pub(super) fn is_crowded(&self) -> bool {
-        let sizes = self.windows.values().map(|window| window.size(true));
-        self.is_shared() && sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
+        self.is_shared() && self.has_small_windows()
     }
 
     /// Reports whether its responses confirm another node that has found the backends slower.
@@ -588,6 +586,11 @@ impl ActiveLimit {
 
     fn is_shared(&self) -> bool {
         self.peers > 0
+    }
+
+    fn has_small_windows(&self) -> bool {
+        let sizes = self.windows.values().map(|window| window.size(true));
+        sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
     }
 
     fn is_shared_drain(&self) -> bool {

@@ -30,10 +30,11 @@ use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::RequestsMax;
 use weir_state::LimitPhase;
 
-use self::active::{ActiveLimit, Conclusion, DRAIN_MAX, IDLE_MAX, SentRequest};
+use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
 pub use self::peers::{LimitNeed, LimitReport};
-use self::state::{EndedRequest, LimitState};
+use self::state::{Conclusion, EndedRequest, LimitState};
+use super::attempt::AbandonedWork;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
@@ -49,7 +50,7 @@ const CALM_MICROS: u64 = 100_000;
 /// A request may be a long poll if it takes this long, and the times of its class vary widely. If
 /// they do not, it takes the longer time.
 const POLL_MIN: Duration = Duration::from_secs(1);
-const STEADY_POLL_MIN: Duration = Duration::from_secs(5);
+const STEADY_POLL_MIN: Duration = AbandonedWork::HELD_MAX;
 
 /// The most abandoned requests whose responses are awaited only to measure them.
 const MEASURED_MAX: u32 = 128;
@@ -224,6 +225,7 @@ impl AutoLimit {
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
         let is_contested = self.queue.has_contested_cap();
+        let has_pending_pause = self.queue.has_pending_pause();
         let congestion = self.queue.congestion(now_micros);
         let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
@@ -231,6 +233,9 @@ impl AutoLimit {
             let active = state.active_mut()?;
             if is_contested {
                 active.note_harm(now);
+            }
+            if has_pending_pause && knob(7, 1.0) > 0.0 {
+                active.restart_delays(now);
             }
             if is_awaited {
                 active.note_waiting(is_congested, now);

@@ -28,17 +28,14 @@
 //! | a class joins a drain when a client leaves | a flood that leaves at once can outlast it |
 //! | probes are rarer the more nodes there are | with four workers, 8 of 40 fail instead of 5 |
 //! | a pause outlasts the delay | a flood of 500 ms leaves 69 % instead of 79 |
-//! | a usually quicker class gets no pauses | the same flood leaves 43 % instead of 79 |
-//! | a costly class is a cause, even if it looks short | a flood that leaves early leaves 5 % |
 //! | only a reliable class shows a delay | polls keep the pages paused: 45 % instead of 90 |
 //! | and not one that has become slow by itself | the pages are paused for it: 62 % instead of 82 |
 //! | long delays are blamed for longer | 4 of 24 of the hardest runs fail instead of 1 |
 //! | abandoned requests are awaited during a delay | 2 of 60 of those fail instead of none |
-//! | polls do not count as the slowest requests | beside them, 4 of 40 runs serve half or less |
-//! | a long base time falls quickly | the flood looks like polls; 3 of 48 fail instead of 1 |
+//! | a node with few requests awaits abandoned ones early | 4 of 12 of the hardest runs fail |
+//! | a refutation spreads | the nodes restart each other: 40 to 60 % for minutes |
 //!
-//! Rejected: sparing every class that is nearly the quickest, after which 8 of 55 runs failed
-//! instead of 1; blaming other nodes before the proof, which held requests back for longer when a
+//! Rejected: blaming other nodes before the proof, which held requests back for longer when a
 //! database slowed down; and keeping the limit while any cap exists, after which it did not end.
 
 use std::time::Duration;

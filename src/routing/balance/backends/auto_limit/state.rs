@@ -9,7 +9,7 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::ResponseWait;
-use super::active::{ActiveLimit, Conclusion, DRAIN_MAX, SentRequest};
+use super::active::{ActiveLimit, DRAIN_MAX, SentRequest};
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
@@ -38,6 +38,15 @@ pub(super) struct LimitState {
     flushed: Duration,
     /// The name of the group, once the limit has been logged.
     logged_as: Option<Arc<str>>,
+}
+
+/// Why a limit is over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Conclusion {
+    /// The backends were slow without a queue, or did not show in time that they had one.
+    Refuted,
+    Recovered,
+    TurnedOff,
 }
 
 /// What the queue must know about a request that has ended.

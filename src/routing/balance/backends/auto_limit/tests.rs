@@ -141,20 +141,47 @@ fn peers(count: u32, now: Duration) -> PeerLimits {
 }
 
 #[test]
-fn probes_of_a_drain_are_rarer_the_more_nodes_there_are() {
-    for (count, seconds) in [(0, 1), (2, 3), (1000, 10)] {
+fn probes_of_a_drain_are_rare_in_a_cluster_with_a_long_backlog() {
+    // A node that has joined knows only how long it has had no response.
+    for (count, delay, now, seconds) in [(0, 40, 0, 1), (1, 40, 0, 10), (1, 2, 0, 1), (1, 2, 12, 6)]
+    {
         let evidence = Evidence {
-            delay: millis(40_000),
+            delay: Duration::from_secs(delay),
             ..begin(LimitPhase::Draining, None).evidence()
         };
         let usual = |_| Some(USUAL);
         let mut active =
             ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
         active.add_late_classes(ClassSet::ALL);
-        active.follow(&peers(count, Duration::ZERO), Duration::ZERO);
-        active.send(FIRST, page(), Duration::ZERO).unwrap();
-        assert_eq!(active.room(FIRST, millis(1000 * seconds - 1)), 0, "{count}");
-        assert_eq!(active.room(FIRST, millis(1000 * seconds)), 1, "{count}");
+        let now = Duration::from_secs(now);
+        active.follow(&peers(count, now), now);
+        active.send(FIRST, page(), now).unwrap();
+        let due = now + Duration::from_secs(seconds);
+        let rooms = [due - millis(1), due].map(|time| active.room(FIRST, time));
+        assert_eq!(rooms, [0, 1], "{count} peers, {delay} s, at {now:?}");
+    }
+}
+
+#[test]
+fn refutation_of_another_node_ends_the_limit_only_where_responses_are_slow_too() {
+    for (took, has_ended) in [(USUAL, false), (millis(400), true)] {
+        let mut active = begin(LimitPhase::Draining, None);
+        let start = drain(&mut active, USUAL);
+        let mut state = LimitState::default();
+        state.activate(active);
+        for second in 0..15 {
+            state
+                .active_mut()
+                .unwrap()
+                .prolong(start + millis(1000 * second));
+            state.advance(start + millis(1000 * second));
+            let now = state.now();
+            let request = state.active_mut().unwrap().send(FIRST, page(), now);
+            state.end_request(request.unwrap(), Some(took));
+        }
+        assert_eq!(state.receive(LimitReport::Refutation), has_ended);
+        assert_eq!(state.active().is_none(), has_ended);
+        assert_eq!(state.report() == Some(LimitReport::Refutation), has_ended);
     }
 }
 
@@ -166,7 +193,7 @@ fn delay_is_put_down_to_other_nodes_for_thirty_responses() {
         active.follow(&peers(is_shared.into(), now), now);
         for second in 0..seconds {
             assert_eq!(active.conclusion(now), None, "second {second}");
-            let is_delayed = active.cappable(now).unwrap().is_delayed;
+            let is_delayed = active.pressure(now).unwrap().is_delayed;
             assert_eq!(is_delayed, is_shared && second > 0);
             let request = active.send(FIRST, page(), now).unwrap();
             now += millis(1000);
@@ -188,7 +215,7 @@ fn delay_stays_a_queue_while_another_node_has_quick_responses() {
         now += millis(1000);
         active.record_response(request, millis(1000), now);
     }
-    assert!(active.cappable(now).unwrap().is_delayed);
+    assert!(active.pressure(now).unwrap().is_delayed);
     assert_eq!(active.conclusion(now), None);
     assert_eq!(active.size([FIRST].into_iter()), 1);
     let own = active.need(now).unwrap();

@@ -14,6 +14,7 @@
 //! cap can fall below one, which leaves pauses between requests.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::claim::KeyIndex;
 use super::loads::{IntervalLoad, KeyLoads};
@@ -66,6 +67,10 @@ pub(crate) struct Pressure {
     /// True if requests wait behind those of other nodes, and the windows of this node cannot
     /// shrink any further.
     pub(crate) is_delayed: bool,
+    /// True if the limit is proved, and its windows can hardly shrink any further.
+    pub(crate) has_small_windows: bool,
+    /// How long clients wait before they give up.
+    pub(crate) patience: Duration,
 }
 
 #[derive(Default)]
@@ -138,6 +143,12 @@ impl Caps {
         self.by_key.get(&key).is_some_and(|cap| cap.is_contested)
     }
 
+    /// Reports whether a pause has yet to take effect, because earlier requests are in flight.
+    pub(super) fn is_any_pause_pending(&self, loads: &KeyLoads) -> bool {
+        let mut caps = self.by_key.iter();
+        caps.any(|(key, cap)| cap.has_pauses() && loads.get(*key) > 1)
+    }
+
     pub(super) fn is_any_contested(&self) -> bool {
         self.by_key.values().any(|cap| cap.is_contested)
     }
@@ -194,7 +205,8 @@ impl Caps {
         }
     }
 
-    /// Adjusts the caps under the adaptive limit, where only the `causes` of waits have one.
+    /// Adjusts the caps under the adaptive limit, where only the `causes` of waits have one. Returns
+    /// true if others are held up.
     pub(super) fn review_causes<'w, H: 'w>(
         &mut self,
         causes: &[KeyIndex],
@@ -202,7 +214,7 @@ impl Caps {
         waiting: impl Iterator<Item = &'w QueueEntry<H>>,
         pressure: Pressure,
         now_micros: u64,
-    ) {
+    ) -> bool {
         self.by_key.retain(|key, _| causes.contains(key));
         let speed = |key: KeyIndex, cap: &Cap| {
             if key.is_client() || cap.has_pauses() {
@@ -221,7 +233,7 @@ impl Caps {
         let long: u32 = held.iter().map(|(_, usage)| usage.long()).sum();
         let is_major = 6 * long >= self.total;
         for (key, IntervalLoad { in_flight, .. }) in held {
-            let is_holding = is_major && in_flight > 0;
+            let is_holding = (is_major || crate::backends::auto_limit::knob(5, 1.0) > 0.0 && long > 0) && in_flight > 0;
             if is_holding && waited >= REVIEW_MICROS {
                 self.tighten(key, in_flight, waited);
             } else if let Some(cap) = self.by_key.get_mut(&key)
@@ -237,6 +249,7 @@ impl Caps {
                 cap.back_off(now_micros);
             }
         }
+        waited >= REVIEW_MICROS
     }
 
     /// Returns how long requests have waited that are not those of the `causes`.

@@ -9,6 +9,14 @@
 //! A client that differs from the other users of a URL is judged separately, so that its flood does
 //! not get a page capped for everyone.
 //!
+//! | rule | without it, in the simulator |
+//! |---|---|
+//! | a client is judged apart from its URL | one client leaves the pages 35 % through ten nodes |
+//! | a delayed request counts less | a flood loses its cap in a backlog, in 2 of 8 runs for good |
+//! | a usual URL needs a major share | up to 23 points are lost beside a batch |
+//! | and gives way to no flood of quick requests | up to 37 points are lost |
+//! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
+//!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
 //! makes all requests long, and a node of a cluster sees too few of them.
 
@@ -75,6 +83,8 @@ pub(super) struct Causes {
     clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
     aged_micros: u64,
     polls: UsualPolls,
+    /// True if the latest causes were enough to explain a full backend.
+    has_harmful_cause: bool,
     /// The time that the counts cover, which is less than [`MEMORY`] at first.
     span: f64,
 }
@@ -114,7 +124,7 @@ struct Suspect {
 enum SuspectKind {
     /// Its requests are far slower than those of the other users of a URL class.
     SlowClient,
-    /// It sends most requests of a URL class.
+    /// It sends at least a third of the requests of a URL class.
     BusyClient,
     /// It had no usual time before the limit.
     NewUrl,
@@ -136,7 +146,9 @@ impl Causes {
     pub(super) fn record(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
         self.age(now_micros);
         let took = sample.took.as_secs_f64();
-        let usual = sample.usual.map(|usual| usual.as_secs_f64());
+        // A longer time was probably learned behind a backlog.
+        let usual = sample.usual.filter(|usual| *usual < AbandonedWork::HELD_MAX);
+        let usual = usual.map(|usual| usual.as_secs_f64());
         // Without another response, a delay is more likely than more work.
         let delay = self
             .delay(sample.took.max(DELAY_MEMORY), now_micros)
@@ -157,11 +169,12 @@ impl Causes {
         self.add(claim, |demand| *demand = demand.with(work, certainty));
     }
 
-    /// Returns the causes, slowest first. Classes that may be `polls` are left out if their requests
-    /// take very long.
+    /// Returns the causes, slowest first. Classes that may be `polls` are left out if their
+    /// requests take very long.
     pub(super) fn find(
         &mut self,
         polls: ClassSet,
+        patience: Duration,
         has_cap: impl Fn(KeyIndex) -> bool,
         now_micros: u64,
     ) -> Vec<KeyIndex> {
@@ -187,27 +200,35 @@ impl Causes {
             .collect();
         let mut causes = Vec::new();
         let mut explained = 0.0;
+        self.has_harmful_cause = false;
         for (key, suspect) in suspects {
             let margin = if has_cap(key) { HYSTERESIS } else { 0.0 };
             let share = suspect.weight / total;
             let share_min = match suspect.kind {
-                SuspectKind::UsualUrl => MAJOR_SHARE - margin,
+                SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
                 _ => SHARE_MIN,
             };
             let is_needed = explained < ENOUGH_SHARE + margin && share > share_min;
             // Slower requests may be polls, which must not hide a flood.
-            let is_hidden = matches!(suspect.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
-                && share > (MAJOR_SHARE - margin) * (1.0 - explained);
+            let is_harmful = matches!(suspect.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
+                || suspect.load / suspect.requests > patience.as_secs_f64() * crate::backends::auto_limit::knob(4, 0.5);
+            let is_hidden = is_harmful && share > (MAJOR_SHARE - margin) * (1.0 - explained);
             if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest) {
                 causes.push(key);
+                self.has_harmful_cause |= is_harmful && suspect.requests > crate::backends::auto_limit::knob(6, 5.0);
             }
             explained += share;
         }
         causes
     }
 
-    /// Returns the delay that responses have had `within` this time. Only the quickest class counts,
-    /// because any other may have become slow by itself.
+    /// Records whether others are crowded out although the causes have caps.
+    pub(super) fn review_polls(&mut self, is_crowded_out: bool) {
+        self.polls.review(is_crowded_out && !self.has_harmful_cause);
+    }
+
+    /// Returns the delay that responses have had `within` this time. Only the quickest class
+    /// counts, because any other may have become slow by itself.
     fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
         let is_recent = |url: &&UrlDemand| {
             Duration::from_micros(now_micros.abs_diff(url.responded_micros)) < within
@@ -236,11 +257,11 @@ impl Causes {
         let (slow_count, mut rest) = class.split(users.iter().map(|(_, own, _)| *own));
         for (index, (client, own, work)) in users.into_iter().enumerate() {
             let others = rest.without(own);
-            let is_majority = own.requests() >= others.requests() && others.ended >= 0.5;
+            let is_busy = 2.0 * own.requests() >= others.requests() && others.ended >= 0.5 || has_cap(client) && crate::backends::auto_limit::knob(3, 1.0) > 0.0 && others.requests() > 0.5;
             // A client with quick requests too may be a proxy, whose users a cap would harm.
             let kind = if index < slow_count {
                 SuspectKind::SlowClient
-            } else if is_majority && !self.has_far_quicker(client, work) {
+            } else if is_busy && !self.has_far_quicker(client, work) {
                 rest = others;
                 SuspectKind::BusyClient
             } else {
@@ -323,7 +344,7 @@ impl UrlDemand {
     }
 
     /// Returns the work of a `part` of the class. The usual time counts as one more request.
-    /// Otherwise a capped class would look slow if only the requests of a patient flood get through.
+    /// Otherwise a capped class would look slow while only a patient flood gets through.
     fn work_of(&self, part: Demand) -> Option<f64> {
         self.usual
             .map_or(part, |usual| part.with(usual, 1.0))
@@ -416,5 +437,141 @@ impl Demand {
         self.work_logs *= kept;
         self.certainty *= kept;
         self.requests() > 0.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_config::Priority;
+
+    use super::*;
+    use crate::backends::judgement::UrlClass;
+
+    const FILES: u64 = 0;
+    const PAGES: u64 = 1;
+    const SEARCH: u64 = 2;
+    const POLLS: u64 = 3;
+    const MILLIS: [u64; 4] = [20, 200, 1000, 4000];
+
+    /// The requests of each second.
+    #[derive(Clone, Copy)]
+    struct Traffic {
+        url: u64,
+        /// `None` if each comes from another client.
+        client: Option<u64>,
+        count: u64,
+        millis: u64,
+    }
+
+    fn usual(url: u64, count: u64) -> Traffic {
+        Traffic {
+            url,
+            client: None,
+            count,
+            millis: MILLIS[url as usize],
+        }
+    }
+
+    fn url(url: u64) -> KeyIndex {
+        UrlClass::from(url).into()
+    }
+
+    fn claim(client: u64, url: u64) -> Claim {
+        Claim::from_hash(client, Priority::Normal).with_class(url.into())
+    }
+
+    /// Returns the causes after 20 seconds of a site with `more` traffic, in which every request
+    /// has waited for `delay` milliseconds.
+    fn find(causes: &mut Causes, more: &[Traffic], delay: u64) -> Vec<KeyIndex> {
+        let mut others = 100..;
+        for second in 100..120 {
+            for kind in [usual(FILES, 10), usual(PAGES, 5)].iter().chain(more) {
+                for other in others.by_ref().take(kind.count as usize) {
+                    let sample = WorkSample {
+                        took: Duration::from_millis(kind.millis + delay),
+                        usual: Some(Duration::from_millis(MILLIS[kind.url as usize])),
+                        has_response: true,
+                    };
+                    let client = kind.client.unwrap_or(100 + other % 3900);
+                    causes.record(&claim(client, kind.url), sample, second * 1_000_000);
+                }
+            }
+        }
+        causes.find(ClassSet::default(), Duration::from_secs(4), |_| false, 120_000_000)
+    }
+
+    #[test]
+    fn causes_are_the_slowest_clients_or_urls_with_most_of_the_weight() {
+        let from = |client, traffic| Traffic {
+            client: Some(client),
+            ..traffic
+        };
+        let costly = Traffic {
+            millis: 4000,
+            ..usual(PAGES, 1)
+        };
+        let key = |client| claim(client, PAGES).key();
+        let cases: [(&str, &[Traffic], &[KeyIndex]); 6] = [
+            (
+                "one client on the URL of the pages",
+                &[from(7, costly)],
+                &[key(7)],
+            ),
+            (
+                "one that only sends many",
+                &[from(7, usual(PAGES, 50))],
+                &[key(7)],
+            ),
+            (
+                "many clients on a slow URL",
+                &[usual(SEARCH, 10)],
+                &[url(SEARCH)],
+            ),
+            (
+                "beside the users behind one address",
+                &[usual(SEARCH, 10), from(7, usual(PAGES, 10))],
+                &[url(SEARCH)],
+            ),
+            (
+                "all through a proxy",
+                &[
+                    from(7, usual(SEARCH, 10)),
+                    usual(SEARCH, 1),
+                    from(7, usual(FILES, 10)),
+                ],
+                &[url(SEARCH)],
+            ),
+            (
+                "a flood of the quickest URL",
+                &[usual(SEARCH, 1), usual(FILES, 100)],
+                &[],
+            ),
+        ];
+        for (name, traffic, expected) in cases {
+            for delay in [0, 500] {
+                let found = find(&mut Causes::default(), traffic, delay);
+                assert_eq!(found, expected, "{name}, {delay} ms");
+            }
+        }
+    }
+
+    #[test]
+    fn polls_are_no_cause_if_there_were_as_many_before() {
+        for (before, expected) in [(10, SEARCH), (1, POLLS)] {
+            let mut causes = Causes::default();
+            for number in 0..80 * before {
+                let (took, now) = (Duration::from_secs(4), number * 1_000_000 / before);
+                causes.usual_polls().record(url(POLLS), took, now);
+            }
+            let found = find(&mut causes, &[usual(POLLS, 10), usual(SEARCH, 10)], 0);
+            assert_eq!(found, [url(expected)], "{before} a second");
+        }
+    }
+
+    #[test]
+    fn only_the_heaviest_clients_are_remembered() {
+        let mut causes = Causes::default();
+        find(&mut causes, &[usual(SEARCH, 200)], 0);
+        assert_eq!(causes.clients.len(), CLIENTS_MAX);
     }
 }

@@ -18,10 +18,15 @@ const GRACE: f64 = 45.0;
 /// Up to this many times as many polls as before are usual.
 const TOLERANCE: f64 = 3.0;
 
+/// At this doubt, the polls were work after all. It takes at least 15 seconds.
+const DOUBT_MAX: u32 = 30;
+
 #[derive(Default)]
 pub(super) struct UsualPolls {
     by_url: BTreeMap<KeyIndex, PollLoad>,
     aged_micros: u64,
+    /// The reviews at which others were crowded out, minus those at which they were not.
+    doubt: u32,
 }
 
 #[derive(Default)]
@@ -46,10 +51,19 @@ impl UsualPolls {
         self.age(GRACE, now_micros);
     }
 
+    /// Records the result of a review of the caps. If those of the other causes do not help, the
+    /// polls are forgotten. A slow URL that has grown gradually looks like them.
+    pub(super) fn review(&mut self, are_others_crowded_out: bool) {
+        self.doubt = if are_others_crowded_out { self.doubt + 1 } else { self.doubt.saturating_sub(1) };
+        if self.doubt >= crate::backends::auto_limit::knob(1, 30.0) as u32 {
+            *self = UsualPolls::default();
+        }
+    }
+
     /// Reports whether a class had polls at about this `rate` before, and as many `in_flight`.
     pub(super) fn are_usual(&self, url: KeyIndex, rate: f64, in_flight: f64) -> bool {
         self.by_url.get(&url).is_some_and(|usual| {
-            rate < TOLERANCE * usual.rate && in_flight < TOLERANCE * usual.in_flight
+            rate < TOLERANCE * usual.rate && in_flight < crate::backends::auto_limit::knob(2, 3.0) * usual.in_flight
         })
     }
 

@@ -174,6 +174,11 @@ impl WaitQueue {
         self.has_caps() && self.lock().has_contested_cap()
     }
 
+    /// Returns whether a client or URL class with pauses still has several requests in flight.
+    pub(crate) fn has_pending_pause(&self) -> bool {
+        self.has_caps() && self.lock().has_pending_pause()
+    }
+
     /// Returns whether clients with nothing in flight are held up.
     #[must_use]
     pub fn is_starving(&self) -> bool {
