@@ -193,13 +193,25 @@ fn flood_of_one_client_does_not_get_its_url_paused_for_everyone() {
 #[test]
 #[ignore = "takes a while"]
 fn long_polls_neither_hide_a_flood_nor_wait_for_it() {
-    let polls = "{ name = 'polls', url = 7, rate = 40, poll = '8s', patience = '1m' },";
+    let polls = "{ name = 'polls', url = 7, rate = 40, poll = '20s', patience = '1m' },";
     let flood = format!("rate = 16, keys = 500, patience = '30s', {}", work("1s"));
     for nodes in [1, 3] {
         let site = site(nodes, 8, "100ms");
         let served = served_in_flood(&site, "rate = 20, patience = '1s'", polls, &flood, 1);
         assert!(served > 0.95, "{nodes} nodes: {served}");
     }
+}
+
+/// The exports usually keep half of the workers busy, so their flood is less than three times that.
+#[test]
+#[ignore = "takes a while"]
+fn flood_of_a_slow_url_does_not_pass_for_long_polls() {
+    let exports = format!("patience = '30s', {}", work("7s"));
+    let usual = format!("{{ name = 'usual', url = 5, rate = 2.4, measured = false, {exports} }},");
+    let flood = format!("rate = 3.2, keys = 500, {exports}");
+    let site = site(3, 32, "100ms");
+    let served = served_in_flood(&site, "rate = 20, patience = '1s'", &usual, &flood, 1);
+    assert!(served > 0.8, "{served}");
 }
 
 #[test]

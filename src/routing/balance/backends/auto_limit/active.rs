@@ -16,7 +16,7 @@ use super::classes::LimitedClasses;
 use super::detector::Evidence;
 use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
 use super::state::Conclusion;
-use super::window::{PendingRequest, Window};
+use super::window::{PendingRequest, SentRequest, Window};
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
@@ -96,16 +96,6 @@ struct Proof {
     sent: Option<Duration>,
     /// The time of the first response, or of the latest that has shown a shrinking backlog.
     least: Option<Duration>,
-}
-
-/// A request that was sent under the limit.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SentRequest {
-    pub(super) backend: BackendSlot,
-    class: UrlClass,
-    number: u64,
-    met_no_queue: bool,
-    sent: Duration,
 }
 
 impl ActiveLimit {
@@ -238,6 +228,7 @@ impl ActiveLimit {
                 times.usual()
             },
             has_response: took.is_some(),
+            was_behind_backlog: request.is_behind_backlog,
         }
     }
 
@@ -311,11 +302,6 @@ impl ActiveLimit {
     /// Reports whether a backend is the one that a test compares with the others.
     pub(super) fn tests(&self, backend: BackendSlot) -> bool {
         self.phase == LimitPhase::Testing && self.covers(backend)
-    }
-
-    /// Reports whether a new request would wait behind earlier ones, or those of other nodes.
-    pub(super) fn is_behind_backlog(&self, backend: BackendSlot, now: Duration) -> bool {
-        self.is_draining(backend) || self.is_delayed(now)
     }
 
     /// Reports whether a backend may still work on the requests from before the limit.
@@ -400,6 +386,7 @@ impl ActiveLimit {
             number: self.newest,
             met_no_queue,
             sent: now,
+            is_behind_backlog: self.is_draining(backend) || self.is_delayed(now),
         };
         if met_no_queue && let Some(time) = self.quick_time(class) {
             // Other nodes may have begun to drain later, so their backlog needs more time.

@@ -30,10 +30,11 @@ use weir_base::id::{BackendIndex, BackendSlot};
 use weir_config::RequestsMax;
 use weir_state::LimitPhase;
 
-use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX, SentRequest};
+use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX};
 use self::detector::Evidence;
 pub use self::peers::{LimitNeed, LimitReport};
 use self::state::{Conclusion, EndedRequest, LimitState};
+use self::window::SentRequest;
 use super::attempt::AbandonedWork;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
@@ -47,9 +48,10 @@ use crate::table::Group;
 /// group takes the lock only a few times a second.
 const CALM_MICROS: u64 = 100_000;
 
-/// A request may be a long poll if it takes this long, and the times of its class vary widely. If
-/// they do not, it takes the longer time.
+/// A request may be a long poll if it takes this long, and the times of its class vary widely.
 const POLL_MIN: Duration = Duration::from_secs(1);
+
+/// The same for a class with steady times.
 const STEADY_POLL_MIN: Duration = AbandonedWork::HELD_MAX;
 
 /// The most abandoned requests whose responses are awaited only to measure them.
@@ -108,7 +110,6 @@ pub(super) struct LimitSlot {
     limit: Arc<AutoLimit>,
     /// `None` once it was returned.
     request: Option<SentRequest>,
-    is_behind_backlog: bool,
     claim: Claim,
 }
 
@@ -234,7 +235,7 @@ impl AutoLimit {
             if is_contested {
                 active.note_harm(now);
             }
-            if has_pending_pause && knob(7, 1.0) > 0.0 {
+            if has_pending_pause {
                 active.restart_delays(now);
             }
             if is_awaited {
@@ -319,7 +320,6 @@ impl AutoLimit {
         let active = state.active_mut()?;
         Some(LimitSlot {
             request: Some(active.send(backend, class, now)?),
-            is_behind_backlog: active.is_behind_backlog(backend, now),
             limit: Arc::clone(self),
             claim,
         })
@@ -513,7 +513,7 @@ impl ResponseWait {
 impl LimitSlot {
     /// Returns how long the response is worth waiting for after the client has left.
     pub(super) fn wait_max(&self) -> Option<Duration> {
-        self.is_behind_backlog.then_some(DRAIN_MAX)
+        self.request?.is_behind_backlog.then_some(DRAIN_MAX)
     }
 
     pub(super) fn is_at(&self, backend: BackendSlot) -> bool {

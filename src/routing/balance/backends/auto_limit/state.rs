@@ -9,9 +9,10 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::ResponseWait;
-use super::active::{ActiveLimit, DRAIN_MAX, SentRequest};
+use super::active::{ActiveLimit, DRAIN_MAX};
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
+use super::window::SentRequest;
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
 use crate::backends::queue::causes::WorkSample;
 use crate::table::Group;

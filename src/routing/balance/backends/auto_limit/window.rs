@@ -7,7 +7,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use weir_base::id::BackendSlot;
+
 use super::class_times::OngoingDelay;
+use crate::backends::judgement::UrlClass;
 
 /// A late response leaves at most this share of the window.
 const DECREASE: f32 = 0.7;
@@ -33,6 +36,18 @@ pub(super) struct PendingRequest {
     /// The time that its class takes without a queue; zero if that is unknown.
     pub(super) expected: Duration,
     pub(super) probe_interval: Duration,
+}
+
+/// A request that was sent under the limit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SentRequest {
+    pub(super) backend: BackendSlot,
+    pub(super) class: UrlClass,
+    pub(super) number: u64,
+    pub(super) met_no_queue: bool,
+    pub(super) sent: Duration,
+    /// True if it waits behind earlier requests, or those of other nodes.
+    pub(super) is_behind_backlog: bool,
 }
 
 /// What a response has acknowledged.

@@ -174,7 +174,13 @@ impl Caps {
             0 => ADAPTIVE_SPEEDUP,
             _ => 1,
         };
-        self.relax(loads, scarcity.stranded, |_, _| speed, now_micros);
+        // A key whose requests have become quick needs no cap.
+        self.by_key.retain(|key, _| {
+            let usage = loads.usage(*key);
+            usage.begun <= 2 * usage.in_flight.max(1)
+                && !(1..=scarcity.stranded).contains(&usage.long())
+        });
+        self.relax(loads, |_, _| speed, now_micros);
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
             self.costs.clear();
@@ -223,17 +229,16 @@ impl Caps {
                 ADAPTIVE_SPEEDUP
             }
         };
-        self.relax(loads, 0, speed, now_micros);
+        self.relax(loads, speed, now_micros);
         let held: Vec<_> = causes.iter().map(|key| (*key, loads.usage(*key))).collect();
         let client = Heaviest::find(KeyIndex::clients(), loads, 0);
         for url in KeyIndex::urls() {
             loads.take_usage(url);
         }
         let waited = self.longest_wait_of_others(waiting, causes, &client, loads);
-        let long: u32 = held.iter().map(|(_, usage)| usage.long()).sum();
-        let is_major = 6 * long >= self.total;
+        let are_long = held.iter().any(|(_, usage)| usage.long() > 0);
         for (key, IntervalLoad { in_flight, .. }) in held {
-            let is_holding = (is_major || crate::backends::auto_limit::knob(5, 1.0) > 0.0 && long > 0) && in_flight > 0;
+            let is_holding = are_long && in_flight > 0;
             if is_holding && waited >= REVIEW_MICROS {
                 self.tighten(key, in_flight, waited);
             } else if let Some(cap) = self.by_key.get_mut(&key)
@@ -284,17 +289,10 @@ impl Caps {
     }
 
     /// Begins a review: raises the caps, and removes those that are no longer needed.
-    fn relax(
-        &mut self,
-        loads: &KeyLoads,
-        stranded: u32,
-        speed: impl Fn(KeyIndex, &Cap) -> u64,
-        now_micros: u64,
-    ) {
+    fn relax(&mut self, loads: &KeyLoads, speed: impl Fn(KeyIndex, &Cap) -> u64, now_micros: u64) {
         self.reviewed_micros = now_micros;
-        self.by_key.retain(|key, cap| {
-            cap.relax(loads.usage(*key), stranded, speed(*key, cap), now_micros)
-        });
+        self.by_key
+            .retain(|key, cap| cap.relax(loads.usage(*key), speed(*key, cap), now_micros));
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
     }
 
@@ -407,12 +405,10 @@ impl Cap {
 
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
     /// slower it rises. Returns false if it is no longer needed.
-    fn relax(&mut self, usage: IntervalLoad, stranded: u32, speed: u64, now_micros: u64) -> bool {
+    fn relax(&mut self, usage: IntervalLoad, speed: u64, now_micros: u64) -> bool {
         let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros / speed;
         let is_unused = 2 * usage.in_flight < self.in_flight_max as u32;
-        let is_quick =
-            usage.begun > 2 * usage.in_flight.max(1) || (1..=stranded).contains(&usage.long());
-        if is_unused && !is_resting || is_quick {
+        if is_unused && !is_resting {
             return false;
         }
         self.is_contested = false;

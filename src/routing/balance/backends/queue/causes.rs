@@ -62,6 +62,12 @@ const SLOW_CLIENT_FACTOR: f64 = 1.6;
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
 
+/// A cause with fewer recent requests cannot have filled the backends.
+const FLOOD_REQUESTS_MIN: f64 = 5.0;
+
+/// Clients would not wait for ordinary requests that need this share of their patience.
+const HARMFUL_SHARE: f64 = 0.7;
+
 /// The number of clients that are remembered. One that uses several URL classes counts for each.
 const CLIENTS_MAX: usize = 64;
 
@@ -73,6 +79,8 @@ pub(crate) struct WorkSample {
     pub(crate) usual: Option<Duration>,
     /// False if weir has stopped waiting, so that the request may take longer.
     pub(crate) has_response: bool,
+    /// True if it was sent while its backend had a backlog.
+    pub(crate) was_behind_backlog: bool,
 }
 
 /// The recent requests of a group. All times are in seconds, unless their names say otherwise.
@@ -83,7 +91,7 @@ pub(super) struct Causes {
     clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
     aged_micros: u64,
     polls: UsualPolls,
-    /// True if the latest causes were enough to explain a full backend.
+    /// True if one of the latest causes may be a flood.
     has_harmful_cause: bool,
     /// The time that the counts cover, which is less than [`MEMORY`] at first.
     span: f64,
@@ -147,7 +155,9 @@ impl Causes {
         self.age(now_micros);
         let took = sample.took.as_secs_f64();
         // A longer time was probably learned behind a backlog.
-        let usual = sample.usual.filter(|usual| *usual < AbandonedWork::HELD_MAX);
+        let usual = sample
+            .usual
+            .filter(|usual| *usual < AbandonedWork::HELD_MAX);
         let usual = usual.map(|usual| usual.as_secs_f64());
         // Without another response, a delay is more likely than more work.
         let delay = self
@@ -165,12 +175,18 @@ impl Causes {
         } else {
             work = work.max(url.demand.work().unwrap_or(0.0));
         }
-        let certainty = 1.0 / (1.0 + delay / UNCERTAIN_DELAY);
+        // The delay of another backend says nothing about a backlog.
+        let doubt = if sample.was_behind_backlog {
+            took
+        } else {
+            delay
+        };
+        let certainty = 1.0 / (1.0 + doubt / UNCERTAIN_DELAY);
         self.add(claim, |demand| *demand = demand.with(work, certainty));
     }
 
     /// Returns the causes, slowest first. Classes that may be `polls` are left out if their
-    /// requests take very long.
+    /// requests take very long. The lost clients had this `patience`.
     pub(super) fn find(
         &mut self,
         polls: ClassSet,
@@ -183,12 +199,10 @@ impl Causes {
         for url in KeyIndex::urls().filter(|url| self.urls.contains_key(url)) {
             self.add_suspects(url, &has_cap, &mut suspects);
         }
-        suspects.retain(|&key, one| {
-            // A flood of about that duration must not keep losing its cap.
-            let margin = if has_cap(key) { 1.5 } else { 1.0 };
-            let is_long = one.work >= margin * AbandonedWork::HELD_MAX.as_secs_f64();
-            let (rate, in_flight) = (one.requests / self.span, one.load / self.span);
-            !(is_long && key.is_in(polls) || self.polls.are_usual(key, rate, in_flight))
+        suspects.retain(|&key, suspect| {
+            let (rate, in_flight) = (suspect.requests / self.span, suspect.load / self.span);
+            let are_new_polls = key.is_in(polls) && self.takes_very_long(key, has_cap(key));
+            !are_new_polls && !self.polls.are_usual(key, rate, in_flight)
         });
         let mut suspects = Vec::from_iter(suspects);
         suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
@@ -210,21 +224,30 @@ impl Causes {
             };
             let is_needed = explained < ENOUGH_SHARE + margin && share > share_min;
             // Slower requests may be polls, which must not hide a flood.
-            let is_harmful = matches!(suspect.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
-                || suspect.load / suspect.requests > patience.as_secs_f64() * crate::backends::auto_limit::knob(4, 0.5);
+            let is_harmful = suspect.is_harmful(patience);
             let is_hidden = is_harmful && share > (MAJOR_SHARE - margin) * (1.0 - explained);
             if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest) {
                 causes.push(key);
-                self.has_harmful_cause |= is_harmful && suspect.requests > crate::backends::auto_limit::knob(6, 5.0);
+                self.has_harmful_cause |= is_harmful && suspect.requests > FLOOD_REQUESTS_MIN;
             }
             explained += share;
         }
         causes
     }
 
-    /// Records whether others are crowded out although the causes have caps.
+    /// Records whether others are crowded out. If no cause explains that, the polls may be work.
     pub(super) fn review_polls(&mut self, is_crowded_out: bool) {
         self.polls.review(is_crowded_out && !self.has_harmful_cause);
+    }
+
+    /// Reports whether the requests of a class take as long as polls, even without a backlog.
+    fn takes_very_long(&self, url: KeyIndex, has_cap: bool) -> bool {
+        // A flood of about that duration must not keep losing its cap.
+        let margin = if has_cap { 1.5 } else { 1.0 };
+        let least = margin * AbandonedWork::HELD_MAX.as_secs_f64();
+        self.urls.get(&url).is_some_and(|UrlDemand { demand, .. }| {
+            demand.certainty >= 1.0 && demand.work().is_some_and(|work| work >= least)
+        })
     }
 
     /// Returns the delay that responses have had `within` this time. Only the quickest class
@@ -257,7 +280,7 @@ impl Causes {
         let (slow_count, mut rest) = class.split(users.iter().map(|(_, own, _)| *own));
         for (index, (client, own, work)) in users.into_iter().enumerate() {
             let others = rest.without(own);
-            let is_busy = 2.0 * own.requests() >= others.requests() && others.ended >= 0.5 || has_cap(client) && crate::backends::auto_limit::knob(3, 1.0) > 0.0 && others.requests() > 0.5;
+            let is_busy = 2.0 * own.requests() >= others.requests() && others.ended >= 0.5;
             // A client with quick requests too may be a proxy, whose users a cap would harm.
             let kind = if index < slow_count {
                 SuspectKind::SlowClient
@@ -380,6 +403,12 @@ impl Suspect {
         self.load += other.load;
     }
 
+    /// Reports whether it cannot be the ordinary traffic of clients with this `patience`.
+    fn is_harmful(self, patience: Duration) -> bool {
+        matches!(self.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
+            || self.load / self.requests > HARMFUL_SHARE * patience.as_secs_f64()
+    }
+
     /// Reports whether a cap would be of use to the `quickest` requests, which cannot get one. A
     /// URL class must be far slower than those. If it has not changed, it does not give way to a
     /// flood of them.
@@ -491,13 +520,19 @@ mod tests {
                         took: Duration::from_millis(kind.millis + delay),
                         usual: Some(Duration::from_millis(MILLIS[kind.url as usize])),
                         has_response: true,
+                        was_behind_backlog: false,
                     };
                     let client = kind.client.unwrap_or(100 + other % 3900);
                     causes.record(&claim(client, kind.url), sample, second * 1_000_000);
                 }
             }
         }
-        causes.find(ClassSet::default(), Duration::from_secs(4), |_| false, 120_000_000)
+        causes.find(
+            ClassSet::default(),
+            Duration::from_secs(4),
+            |_| false,
+            120_000_000,
+        )
     }
 
     #[test]

@@ -440,10 +440,15 @@ impl<H> QueueScheduler<H> {
     pub(crate) fn review_causes(&mut self, pressure: Pressure, polls: ClassSet, now_micros: u64) {
         if self.caps.is_due(now_micros) {
             let has_cap = |key| self.caps.contains(key);
-            let causes = self.causes.find(polls, pressure.patience, has_cap, now_micros);
+            let causes = self
+                .causes
+                .find(polls, pressure.patience, has_cap, now_micros);
             let waiting = fronts(&self.subqueues);
-            let is_held_up = self.caps.review_causes(&causes, &self.loads, waiting, pressure, now_micros);
-            self.causes.review_polls(is_held_up && pressure.has_small_windows);
+            let is_held_up =
+                self.caps
+                    .review_causes(&causes, &self.loads, waiting, pressure, now_micros);
+            self.causes
+                .review_polls(is_held_up && pressure.has_small_windows);
         }
     }
 

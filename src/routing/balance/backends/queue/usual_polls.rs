@@ -51,11 +51,15 @@ impl UsualPolls {
         self.age(GRACE, now_micros);
     }
 
-    /// Records the result of a review of the caps. If those of the other causes do not help, the
-    /// polls are forgotten. A slow URL that has grown gradually looks like them.
+    /// Records the result of a review of the caps. The polls are forgotten if others stay crowded
+    /// out, because a slow URL whose traffic has grown gradually looks like them.
     pub(super) fn review(&mut self, are_others_crowded_out: bool) {
-        self.doubt = if are_others_crowded_out { self.doubt + 1 } else { self.doubt.saturating_sub(1) };
-        if self.doubt >= crate::backends::auto_limit::knob(1, 30.0) as u32 {
+        self.doubt = if are_others_crowded_out {
+            self.doubt + 1
+        } else {
+            self.doubt.saturating_sub(1)
+        };
+        if self.doubt >= DOUBT_MAX {
             *self = UsualPolls::default();
         }
     }
@@ -63,7 +67,7 @@ impl UsualPolls {
     /// Reports whether a class had polls at about this `rate` before, and as many `in_flight`.
     pub(super) fn are_usual(&self, url: KeyIndex, rate: f64, in_flight: f64) -> bool {
         self.by_url.get(&url).is_some_and(|usual| {
-            rate < TOLERANCE * usual.rate && in_flight < crate::backends::auto_limit::knob(2, 3.0) * usual.in_flight
+            rate < TOLERANCE * usual.rate && in_flight < TOLERANCE * usual.in_flight
         })
     }
 
