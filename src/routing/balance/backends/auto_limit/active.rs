@@ -49,10 +49,6 @@ const VERDICT_LENGTH: usize = 3;
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// For how long a class counts as having a way past the queue. If that is wrong, long polls can
-/// fill the windows meanwhile.
-const BYPASS_MEMORY: Duration = Duration::from_secs(30);
-
 /// A class is far slower than another if its requests take this many times as long.
 const FAR_SLOWER: u32 = 3;
 
@@ -70,9 +66,6 @@ pub(super) struct ActiveLimit {
     /// When the waits were last more than brief.
     congested: Duration,
     classes: LimitedClasses,
-    /// The classes that seem to have a way past the queue, such as a cache, and until when that
-    /// counts. Their responses acknowledge no earlier request.
-    bypassing: (ClassSet, Duration),
     windows: BTreeMap<BackendSlot, Window>,
     /// The window with which every other backend begins. `None` if those are not limited.
     others: Option<Window>,
@@ -96,6 +89,8 @@ struct Proof {
     sent: Option<Duration>,
     /// The time of the first response, or of the latest that has shown a shrinking backlog.
     least: Option<Duration>,
+    /// Until when slow responses refute nothing, because the end would release a flood.
+    flood_end: Duration,
 }
 
 impl ActiveLimit {
@@ -121,7 +116,6 @@ impl ActiveLimit {
             deadline: now + DRAIN_MAX,
             congested: now,
             classes: LimitedClasses::new(evidence.bypassing.union(slow), times, evidence.patience),
-            bypassing: (evidence.bypassing, now + BYPASS_MEMORY),
             windows: BTreeMap::new(),
             others: None,
             released: BTreeSet::new(),
@@ -131,6 +125,7 @@ impl ActiveLimit {
             proof: Proof::default(),
             peers: 0,
         };
+        active.classes.set_bypassing(evidence.bypassing, now);
         active.cover(backend);
         active
     }
@@ -255,7 +250,9 @@ impl ActiveLimit {
     /// keep the base times low, so its window would never grow. Returns true if it has done so.
     pub(super) fn release_if_slower(&mut self, backend: BackendSlot, now: Duration) -> bool {
         let window = self.windows.get(&backend);
-        let is_slower = self.others.is_none() && window.is_some_and(|one| one.is_in_vain(now));
+        let is_slower = self.others.is_none()
+            && window.is_some_and(|one| one.is_in_vain(now))
+            && now >= self.proof.flood_end;
         if is_slower {
             self.windows.remove(&backend);
             self.released.insert(backend);
@@ -292,10 +289,10 @@ impl ActiveLimit {
     /// Records that the `others` have had prompt responses while `class` had none. If the limit had
     /// cured that class, they have acknowledged requests that were still in the queue.
     pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
-        let known = self.bypassing(now);
+        let known = self.classes.bypassing(now);
         // Once for each recovery, because a class that hangs stays late.
         if !known.contains(class) && self.classes[class].take_recovery() {
-            self.bypassing = (known.union(others), now + BYPASS_MEMORY);
+            self.classes.set_bypassing(known.union(others), now);
         }
     }
 
@@ -495,6 +492,12 @@ impl ActiveLimit {
         self.classes.restart_delays(now);
     }
 
+    pub(super) fn note_flood(&mut self, now: Duration) {
+        if self.is_proved() {
+            self.proof.flood_end = now + IDLE_MAX;
+        }
+    }
+
     pub(super) fn prolong(&mut self, now: Duration) {
         self.last_until(now + IDLE_MAX);
     }
@@ -535,7 +538,8 @@ impl ActiveLimit {
     /// Reports whether its responses confirm another node that has found the backends slower.
     pub(super) fn is_slower_too(&self, now: Duration) -> bool {
         let reference = self.classes.reference(now);
-        self.is_proved() && reference.is_some_and(|class| self.classes[class].has_long_delay(now))
+        let is_slow = reference.is_some_and(|class| self.classes[class].has_long_delay(now));
+        self.is_proved() && is_slow && now >= self.proof.flood_end
     }
 
     /// Reports whether it began with a growing delay, which has gone.
@@ -621,16 +625,7 @@ impl ActiveLimit {
     fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
         let is_too_quick =
             took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
-        is_too_quick || self.bypassing(now).contains(class)
-    }
-
-    fn bypassing(&self, now: Duration) -> ClassSet {
-        let (classes, end) = self.bypassing;
-        if now < end {
-            classes
-        } else {
-            ClassSet::default()
-        }
+        is_too_quick || self.classes.bypassing(now).contains(class)
     }
 
     fn covers(&self, backend: BackendSlot) -> bool {
@@ -656,7 +651,7 @@ impl ActiveLimit {
             let slow = self.slow_checks(now);
             slow.filter(|class| !self.blames_other_nodes(*class, now))
         };
-        if checks().count() < VERDICT_LENGTH {
+        if checks().count() < VERDICT_LENGTH || now < self.proof.flood_end {
             return false;
         }
         let slow: ClassSet = checks().collect();

@@ -10,6 +10,10 @@ use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 /// By this factor, the time of a class is beyond what a changing queue explains.
 const CLEARLY_SLOWER: u32 = 2;
 
+/// For how long a class counts as having a way past the queue. If that is wrong, long polls can
+/// fill the windows meanwhile.
+const BYPASS_MEMORY: Duration = Duration::from_secs(30);
+
 pub(super) struct LimitedClasses {
     /// The classes that wait for the limit.
     all: ClassSet,
@@ -18,6 +22,10 @@ pub(super) struct LimitedClasses {
     /// Those that can show a queue. Even working backends are often late with the others, such as
     /// long polls.
     reliable: ClassSet,
+    /// Those that seem to have a way past the queue, such as a cache, and until when that counts.
+    /// Their responses acknowledge no earlier request.
+    bypassing: ClassSet,
+    bypassing_end: Duration,
     times: [ClassTimes; CLASSES],
     /// How long clients wait before they give up.
     patience: Duration,
@@ -29,6 +37,8 @@ impl LimitedClasses {
             all,
             late: ClassSet::default(),
             reliable: ClassSet::ALL,
+            bypassing: ClassSet::default(),
+            bypassing_end: Duration::ZERO,
             times,
             patience,
         }
@@ -53,6 +63,19 @@ impl LimitedClasses {
 
     pub(super) fn set_reliable(&mut self, classes: ClassSet) {
         self.reliable = classes;
+    }
+
+    pub(super) fn set_bypassing(&mut self, classes: ClassSet, now: Duration) {
+        self.bypassing = classes;
+        self.bypassing_end = now + BYPASS_MEMORY;
+    }
+
+    pub(super) fn bypassing(&self, now: Duration) -> ClassSet {
+        if now < self.bypassing_end {
+            self.bypassing
+        } else {
+            ClassSet::default()
+        }
     }
 
     /// Returns the usual time of a class. One that has none counts as the slowest.

@@ -227,6 +227,7 @@ impl AutoLimit {
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
         let is_contested = self.queue.has_contested_cap();
         let has_pending_pause = self.queue.has_pending_pause();
+        let has_flood = self.queue.holds_back_flood();
         let congestion = self.queue.congestion(now_micros);
         let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
@@ -237,6 +238,9 @@ impl AutoLimit {
             }
             if has_pending_pause {
                 active.restart_delays(now);
+            }
+            if has_flood {
+                active.note_flood(now);
             }
             if is_awaited {
                 active.note_waiting(is_congested, now);

@@ -15,6 +15,7 @@
 //! | a delayed request counts less | a flood loses its cap in a backlog, in 2 of 8 runs for good |
 //! | a usual URL needs a major share | up to 23 points are lost beside a batch |
 //! | and gives way to no flood of quick requests | up to 37 points are lost |
+//! | a heavier cause hides no slow URL | a slowdown beside a flood leaves 10 to 50 % instead of 90 |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
@@ -65,6 +66,14 @@ const REQUESTS_MIN: f64 = 1.3;
 /// A cause with fewer recent requests cannot have filled the backends.
 const FLOOD_REQUESTS_MIN: f64 = 5.0;
 
+/// A flood sends this many times as much as gets through.
+const FLOOD_FACTOR: f64 = 3.0;
+
+/// Once others have been held up for this many reviews, requests of this many seconds are suspect
+/// even beside a heavier cause.
+const HELD_UP_REVIEWS: u32 = 10;
+const SLOW_WORK: f64 = 0.7;
+
 /// Clients would not wait for ordinary requests that need this share of their patience.
 const HARMFUL_SHARE: f64 = 0.7;
 
@@ -91,8 +100,12 @@ pub(super) struct Causes {
     clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
     aged_micros: u64,
     polls: UsualPolls,
-    /// True if one of the latest causes may be a flood.
+    /// The latest causes.
+    found: BTreeMap<KeyIndex, Suspect>,
+    /// True if one of those may be a flood.
     has_harmful_cause: bool,
+    /// The reviews in a row at which others were held up.
+    held_up: u32,
     /// The time that the counts cover, which is less than [`MEMORY`] at first.
     span: f64,
 }
@@ -123,6 +136,7 @@ struct Suspect {
     kind: SuspectKind,
     work: f64,
     requests: f64,
+    ended: f64,
     weight: f64,
     /// The backend time that its requests need together.
     load: f64,
@@ -201,7 +215,7 @@ impl Causes {
         }
         suspects.retain(|&key, suspect| {
             let (rate, in_flight) = (suspect.requests / self.span, suspect.load / self.span);
-            let are_new_polls = key.is_in(polls) && self.takes_very_long(key, has_cap(key));
+            let are_new_polls = key.is_in(polls) && self.takes_very_long(key);
             !are_new_polls && !self.polls.are_usual(key, rate, in_flight)
         });
         let mut suspects = Vec::from_iter(suspects);
@@ -213,6 +227,7 @@ impl Causes {
             .filter(|one| one.work <= SLOW_URL_FACTOR * least)
             .collect();
         let mut causes = Vec::new();
+        self.found.clear();
         let mut explained = 0.0;
         self.has_harmful_cause = false;
         for (key, suspect) in suspects {
@@ -225,9 +240,14 @@ impl Causes {
             let is_needed = explained < ENOUGH_SHARE + margin && share > share_min;
             // Slower requests may be polls, which must not hide a flood.
             let is_harmful = suspect.is_harmful(patience);
-            let is_hidden = is_harmful && share > (MAJOR_SHARE - margin) * (1.0 - explained);
+            // Nor must a flood that is held back hide a slow URL that now fills the backends.
+            let is_next =
+                suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
+            let is_hidden =
+                (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (1.0 - explained);
             if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest) {
                 causes.push(key);
+                self.found.insert(key, suspect);
                 self.has_harmful_cause |= is_harmful && suspect.requests > FLOOD_REQUESTS_MIN;
             }
             explained += share;
@@ -235,15 +255,35 @@ impl Causes {
         causes
     }
 
-    /// Records whether others are crowded out. If no cause explains that, the polls may be work.
-    pub(super) fn review_polls(&mut self, is_crowded_out: bool) {
-        self.polls.review(is_crowded_out && !self.has_harmful_cause);
+    /// Records whether others are held up. If they are although the windows are small, and no cause
+    /// explains that, the polls may be work.
+    pub(super) fn review(&mut self, is_held_up: bool, has_small_windows: bool) {
+        self.held_up = if is_held_up {
+            self.held_up.saturating_add(1)
+        } else {
+            0
+        };
+        self.polls
+            .review(is_held_up && has_small_windows && !self.has_harmful_cause);
+    }
+
+    /// Reports whether a request is from a cause that sends far more than gets through.
+    pub(super) fn is_from_flood(&self, claim: &Claim) -> bool {
+        let causes = [claim.key(), claim.url()].map(|key| self.found.get(&key));
+        causes
+            .into_iter()
+            .flatten()
+            .any(|cause| cause.requests > FLOOD_FACTOR * cause.ended)
     }
 
     /// Reports whether the requests of a class take as long as polls, even without a backlog.
-    fn takes_very_long(&self, url: KeyIndex, has_cap: bool) -> bool {
+    fn takes_very_long(&self, url: KeyIndex) -> bool {
         // A flood of about that duration must not keep losing its cap.
-        let margin = if has_cap { 1.5 } else { 1.0 };
+        let margin = if self.found.contains_key(&url) {
+            1.5
+        } else {
+            1.0
+        };
         let least = margin * AbandonedWork::HELD_MAX.as_secs_f64();
         self.urls.get(&url).is_some_and(|UrlDemand { demand, .. }| {
             demand.certainty >= 1.0 && demand.work().is_some_and(|work| work >= least)
@@ -387,6 +427,7 @@ impl Suspect {
                 work
             },
             requests: demand.requests(),
+            ended: demand.ended,
             weight: demand.weight(work),
             load: demand.requests() * work,
         }
@@ -399,6 +440,7 @@ impl Suspect {
         }
         self.work = self.work.max(other.work);
         self.requests += other.requests;
+        self.ended += other.ended;
         self.weight += other.weight;
         self.load += other.load;
     }
@@ -420,7 +462,7 @@ impl Suspect {
         match self.kind {
             SuspectKind::SlowClient | SuspectKind::BusyClient => true,
             SuspectKind::NewUrl | SuspectKind::SlowedUrl => largest_load.is_some(),
-            SuspectKind::UsualUrl => largest_load.is_some_and(|load| load <= self.load),
+            SuspectKind::UsualUrl => largest_load.is_some_and(|load| load <= 2.0 * self.load),
         }
     }
 }

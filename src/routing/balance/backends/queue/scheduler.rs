@@ -447,8 +447,7 @@ impl<H> QueueScheduler<H> {
             let is_held_up =
                 self.caps
                     .review_causes(&causes, &self.loads, waiting, pressure, now_micros);
-            self.causes
-                .review_polls(is_held_up && pressure.has_small_windows);
+            self.causes.review(is_held_up, pressure.has_small_windows);
         }
     }
 
@@ -468,6 +467,10 @@ impl<H> QueueScheduler<H> {
 
     pub(crate) fn has_caps(&self) -> bool {
         !self.caps.is_empty()
+    }
+
+    pub(crate) fn holds_back_flood(&self) -> bool {
+        fronts(&self.subqueues).any(|entry| self.causes.is_from_flood(&entry.claim))
     }
 
     pub(crate) fn has_pending_pause(&self) -> bool {

@@ -179,6 +179,11 @@ impl WaitQueue {
         self.has_caps() && self.lock().has_pending_pause()
     }
 
+    /// Returns whether requests of a flood are waiting under the adaptive limit.
+    pub(crate) fn holds_back_flood(&self) -> bool {
+        self.has_caps() && self.lock().holds_back_flood()
+    }
+
     /// Returns whether clients with nothing in flight are held up.
     #[must_use]
     pub fn is_starving(&self) -> bool {
