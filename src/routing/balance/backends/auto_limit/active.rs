@@ -20,7 +20,7 @@ use super::window::{PendingRequest, SentRequest, Window};
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
-use crate::backends::queue::caps::Pressure;
+use crate::backends::queue::caps::BackendPressure;
 use crate::backends::queue::causes::WorkSample;
 
 /// How long a response from behind a backlog is awaited.
@@ -191,13 +191,13 @@ impl ActiveLimit {
 
     /// Returns the state of the backends, if caps are needed. Before the proof, that is the case
     /// only in a cluster, where one slow request from each node can prevent the drain.
-    pub(super) fn pressure(&mut self, now: Duration) -> Option<Pressure> {
+    pub(super) fn pressure(&mut self, now: Duration) -> Option<BackendPressure> {
         let is_delayed = self.is_shared_drain() || self.is_delayed(now);
         if is_delayed && self.is_proved() {
             self.note_harm(now);
         }
         let reference = self.classes.reference(now);
-        (self.is_proved() || is_delayed).then_some(Pressure {
+        (self.is_proved() || is_delayed).then_some(BackendPressure {
             is_late: reference.is_some_and(|class| self.classes[class].is_too_late(now)),
             is_delayed,
             patience: self.evidence.patience,

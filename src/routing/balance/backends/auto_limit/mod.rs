@@ -33,13 +33,13 @@ use weir_state::LimitPhase;
 use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX};
 use self::detector::Evidence;
 pub use self::peers::{LimitNeed, LimitReport};
-use self::state::{Conclusion, EndedRequest, LimitState};
+use self::state::{Conclusion, LimitState, SlotEnd};
 use self::window::SentRequest;
 use super::attempt::AbandonedWork;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
-use super::queue::caps::Pressure;
+use super::queue::caps::BackendPressure;
 use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
@@ -218,7 +218,7 @@ impl AutoLimit {
 
     /// Lets time pass while requests wait: probes become due, and deadlines pass. Returns the
     /// state of the backends, if the limit uses caps now.
-    pub(super) fn run_timers(&self, now_micros: u64) -> Option<Pressure> {
+    pub(super) fn run_timers(&self, now_micros: u64) -> Option<BackendPressure> {
         if self.limited_classes().is_empty() {
             return None;
         }
@@ -229,7 +229,9 @@ impl AutoLimit {
         let has_pending_pause = self.queue.has_pending_pause();
         let has_flood = self.queue.holds_back_flood();
         let congestion = self.queue.congestion(now_micros);
-        let is_congested = congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
+        // Requests that wait for a cap show nothing about the windows.
+        let is_congested = !self.queue.has_caps()
+            && congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
@@ -537,7 +539,7 @@ impl LimitSlot {
         let ended = self
             .limit
             .change(now_micros, |state| state.end_request(request, took));
-        let Some(EndedRequest { room, work }) = ended else {
+        let Some(SlotEnd { room, work }) = ended else {
             return;
         };
         let queue = &self.limit.queue;

@@ -51,7 +51,7 @@ pub(super) enum Conclusion {
 }
 
 /// What the queue must know about a request that has ended.
-pub(super) struct EndedRequest {
+pub(super) struct SlotEnd {
     /// How many more requests its backend may get; `None` if that is no longer limited.
     pub(super) room: Option<usize>,
     pub(super) work: WorkSample,
@@ -275,7 +275,7 @@ impl LimitState {
         &mut self,
         request: SentRequest,
         took: Option<Duration>,
-    ) -> Option<EndedRequest> {
+    ) -> Option<SlotEnd> {
         let active = self.active.as_mut()?;
         match took {
             Some(took) => active.record_response(request, took, self.now),
@@ -284,14 +284,14 @@ impl LimitState {
         let work = active.work_sample(request, took, self.now);
         if took.is_none() || !active.release_if_slower(request.backend, self.now) {
             let room = Some(active.room(request.backend, self.now));
-            return Some(EndedRequest { room, work });
+            return Some(SlotEnd { room, work });
         }
         if !active.has_windows() {
             self.deactivate(Conclusion::Refuted);
         }
         self.detectors.remove(&Some(request.backend));
         self.flushed = self.now + LATE_MIN;
-        Some(EndedRequest { room: None, work })
+        Some(SlotEnd { room: None, work })
     }
 
     pub(super) fn deactivate(&mut self, conclusion: Conclusion) {

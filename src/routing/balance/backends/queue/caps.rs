@@ -61,7 +61,7 @@ pub(crate) struct Scarcity {
 
 /// What the adaptive limit knows about the queue in the backends.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Pressure {
+pub(crate) struct BackendPressure {
     /// True if responses of the quickest URL class have just been late.
     pub(crate) is_late: bool,
     /// True if requests wait behind those of other nodes, and the windows of this node cannot
@@ -211,14 +211,14 @@ impl Caps {
         }
     }
 
-    /// Adjusts the caps under the adaptive limit, where only the `causes` of waits have one. Returns
-    /// true if others are held up.
+    /// Adjusts the caps under the adaptive limit, where only the `causes` of waits have one.
+    /// Returns true if others are held up.
     pub(super) fn review_causes<'w, H: 'w>(
         &mut self,
         causes: &[KeyIndex],
         loads: &KeyLoads,
         waiting: impl Iterator<Item = &'w QueueEntry<H>>,
-        pressure: Pressure,
+        pressure: BackendPressure,
         now_micros: u64,
     ) -> bool {
         self.by_key.retain(|key, _| causes.contains(key));

@@ -1,9 +1,9 @@
 //! Finds the clients and URL classes that make others wait under the adaptive limit.
 //!
-//! The mean wait in a queue is proportional to the sum of `rate * work²` over all kinds of requests
-//! (the formula of Pollaczek and Khinchine). That product is the *weight* of a kind. The causes are
-//! the slowest kinds that together have most of the weight. A cap does not hide its cause, because
-//! the rate includes the requests that wait for it.
+//! The mean wait in a queue is proportional to the sum of `rate * work^2` over all kinds of
+//! requests (the formula of Pollaczek and Khinchine). That product is the *weight* of a kind. The
+//! causes are the slowest kinds that together have most of the weight. A cap does not hide its
+//! cause, because the rate includes the requests that wait for it.
 //!
 //! The work of a request is its response time minus the delay that all requests had at that time.
 //! A client that differs from the other users of a URL is judged separately, so that its flood does
@@ -15,7 +15,7 @@
 //! | a delayed request counts less | a flood loses its cap in a backlog, in 2 of 8 runs for good |
 //! | a usual URL needs a major share | up to 23 points are lost beside a batch |
 //! | and gives way to no flood of quick requests | up to 37 points are lost |
-//! | a heavier cause hides no slow URL | a slowdown beside a flood leaves 10 to 50 % instead of 90 |
+//! | a heavier cause hides no slow URL | a slowdown beside a flood leaves 10 to 50 % |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
@@ -94,7 +94,7 @@ pub(crate) struct WorkSample {
 
 /// The recent requests of a group. All times are in seconds, unless their names say otherwise.
 #[derive(Default)]
-pub(super) struct Causes {
+pub(super) struct CauseFinder {
     urls: BTreeMap<KeyIndex, UrlDemand>,
     /// By URL class and client.
     clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
@@ -155,7 +155,7 @@ enum SuspectKind {
     UsualUrl,
 }
 
-impl Causes {
+impl CauseFinder {
     pub(super) fn usual_polls(&mut self) -> &mut UsualPolls {
         &mut self.polls
     }
@@ -553,7 +553,7 @@ mod tests {
 
     /// Returns the causes after 20 seconds of a site with `more` traffic, in which every request
     /// has waited for `delay` milliseconds.
-    fn find(causes: &mut Causes, more: &[Traffic], delay: u64) -> Vec<KeyIndex> {
+    fn find(causes: &mut CauseFinder, more: &[Traffic], delay: u64) -> Vec<KeyIndex> {
         let mut others = 100..;
         for second in 100..120 {
             for kind in [usual(FILES, 10), usual(PAGES, 5)].iter().chain(more) {
@@ -626,7 +626,7 @@ mod tests {
         ];
         for (name, traffic, expected) in cases {
             for delay in [0, 500] {
-                let found = find(&mut Causes::default(), traffic, delay);
+                let found = find(&mut CauseFinder::default(), traffic, delay);
                 assert_eq!(found, expected, "{name}, {delay} ms");
             }
         }
@@ -635,7 +635,7 @@ mod tests {
     #[test]
     fn polls_are_no_cause_if_there_were_as_many_before() {
         for (before, expected) in [(10, SEARCH), (1, POLLS)] {
-            let mut causes = Causes::default();
+            let mut causes = CauseFinder::default();
             for number in 0..80 * before {
                 let (took, now) = (Duration::from_secs(4), number * 1_000_000 / before);
                 causes.usual_polls().record(url(POLLS), took, now);
@@ -647,7 +647,7 @@ mod tests {
 
     #[test]
     fn only_the_heaviest_clients_are_remembered() {
-        let mut causes = Causes::default();
+        let mut causes = CauseFinder::default();
         find(&mut causes, &[usual(SEARCH, 200)], 0);
         assert_eq!(causes.clients.len(), CLIENTS_MAX);
     }

@@ -25,8 +25,8 @@ use std::time::Duration;
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
-use super::caps::{Caps, Pressure, Scarcity};
-use super::causes::{Causes, WorkSample};
+use super::caps::{BackendPressure, Caps, Scarcity};
+use super::causes::{CauseFinder, WorkSample};
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
@@ -132,7 +132,7 @@ pub(crate) struct QueueScheduler<H> {
     losses: Losses,
     giving_up: GivingUp,
     caps: Caps,
-    causes: Causes,
+    causes: CauseFinder,
     /// The URL class that was served last. It yields to others, even with nothing in flight.
     last_url: Option<KeyIndex>,
 }
@@ -174,7 +174,7 @@ impl<H> QueueScheduler<H> {
             losses: Losses::default(),
             giving_up: GivingUp::Few,
             caps: Caps::default(),
-            causes: Causes::default(),
+            causes: CauseFinder::default(),
             last_url: None,
         }
     }
@@ -437,7 +437,12 @@ impl<H> QueueScheduler<H> {
     }
 
     /// Adjusts the caps under the adaptive limit.
-    pub(crate) fn review_causes(&mut self, pressure: Pressure, polls: ClassSet, now_micros: u64) {
+    pub(crate) fn review_causes(
+        &mut self,
+        pressure: BackendPressure,
+        polls: ClassSet,
+        now_micros: u64,
+    ) {
         if self.caps.is_due(now_micros) {
             let has_cap = |key| self.caps.contains(key);
             let causes = self

@@ -30,7 +30,7 @@ use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::limit::LimitReached;
-use crate::backends::queue::caps::{Pressure, Scarcity};
+use crate::backends::queue::caps::{BackendPressure, Scarcity};
 use crate::backends::queue::causes::WorkSample;
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
 use crate::backends::queue::loads::KeyLoads;
@@ -197,7 +197,12 @@ impl WaitQueue {
         });
     }
 
-    pub(super) fn review_causes(&self, pressure: Pressure, polls: ClassSet, now_micros: u64) {
+    pub(super) fn review_causes(
+        &self,
+        pressure: BackendPressure,
+        polls: ClassSet,
+        now_micros: u64,
+    ) {
         self.change(|scheduler| {
             scheduler.review_causes(pressure, polls, now_micros);
             self.0.has_caps.store(scheduler.has_caps(), Relaxed);
