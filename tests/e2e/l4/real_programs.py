@@ -51,7 +51,8 @@ def make_certificates():
 def start_weir(text):
     certificate = '[[certificate]]\ncert_file = "site.pem"\nkey_file = "site.key"'
     admin = f'[admin]\nunix = "{os.getcwd()}/admin.sock"'
-    Path("weir.toml").write_text(f'workers = 2\n{admin}\n[store]\npath = "store.db"\n{certificate}\n{text}')
+    # With a random seed, twelve devices would miss one of three brokers in 2 % of the runs.
+    Path("weir.toml").write_text(f'workers = 2\nhash_seed = 1\n{admin}\n[store]\npath = "store.db"\n{certificate}\n{text}')
     os.environ["WEIR_ADMIN"] = f"unix:{os.getcwd()}/admin.sock"
     node = start(f"{WEIR} run -c weir.toml")
     wait_until(lambda: node.poll() is not None or "no problems found" in run(f"{WEIR} ctl status", check=False))
