@@ -6,6 +6,7 @@
 mod auto_limit;
 mod backlog;
 mod breaker;
+mod floods;
 mod kinds;
 mod mixed;
 mod target;

@@ -4,6 +4,8 @@
 //! A measurement does not depend on earlier ones, so a lost one only makes the figures older. An
 //! unknown figure is encoded as a special value, because it is not the same as zero.
 
+use std::time::Duration;
+
 use super::key_message::ShardKeyMessage;
 use super::traffic_message::TrafficMessage;
 use crate::facts::{Fact, Topic};
@@ -119,18 +121,33 @@ pub struct LimitMessage {
     /// True if the limit has just ended, because the backends have become slower.
     pub is_refuted: bool,
     /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
-    /// the latest response was late.
+    /// the latest response was late, or 0 if none was.
     pub micros: u32,
+    /// The counter of a client or URL class that causes the overload, and the work of one of its
+    /// requests. That travels in steps of 10 ms, up to about 40 seconds.
+    pub cause: Option<(u16, Duration)>,
 }
+
+const WORK_STEP: Duration = Duration::from_millis(10);
+
+/// The flags leave twelve bits for the work.
+const FLAG_BITS: u32 = 4;
+const WORK_STEPS_MAX: u16 = u16::MAX >> FLAG_BITS;
 
 impl From<LimitMessage> for SharedBackendStats {
     fn from(message: LimitMessage) -> SharedBackendStats {
+        let (counter, steps) = message.cause.map_or((0, 0), |(counter, work)| {
+            let steps = work.div_duration_f32(WORK_STEP).round() as u16;
+            (counter, steps.clamp(1, WORK_STEPS_MAX))
+        });
         SharedBackendStats {
             key: message.key,
+            in_flight: counter,
             responses: u16::from(message.is_needed)
                 | (u16::from(message.is_proved) << 1)
                 | (u16::from(message.is_undelayed) << 2)
-                | (u16::from(message.is_refuted) << 3),
+                | (u16::from(message.is_refuted) << 3)
+                | (steps << FLAG_BITS),
             latency_micros: message.micros,
             ..SharedBackendStats::default()
         }
@@ -139,6 +156,7 @@ impl From<LimitMessage> for SharedBackendStats {
 
 impl From<SharedBackendStats> for LimitMessage {
     fn from(record: SharedBackendStats) -> LimitMessage {
+        let steps = u32::from(record.responses >> FLAG_BITS);
         LimitMessage {
             key: record.key,
             is_needed: record.responses & 1 != 0,
@@ -146,6 +164,7 @@ impl From<SharedBackendStats> for LimitMessage {
             is_undelayed: record.responses & 4 != 0,
             is_refuted: record.responses & 8 != 0,
             micros: record.latency_micros,
+            cause: (steps > 0).then_some((record.in_flight, steps * WORK_STEP)),
         }
     }
 }
@@ -288,6 +307,23 @@ mod tests {
                 key, in_flight, responses, latency_micros,
                 claimed: claims.then_some(claimed),
             }
+        }
+    }
+
+    #[test]
+    fn limit_message_keeps_its_flags_beside_the_work_of_a_cause() {
+        for (millis, arrives) in [(1, 10), (1234, 1230), (100_000, 40_950)] {
+            let message = |millis| LimitMessage {
+                key: 1,
+                is_needed: true,
+                is_proved: false,
+                is_undelayed: true,
+                is_refuted: false,
+                micros: 7,
+                cause: Some((4100, Duration::from_millis(millis))),
+            };
+            let record = SharedBackendStats::from(message(millis));
+            assert_eq!(LimitMessage::from(record), message(arrives));
         }
     }
 

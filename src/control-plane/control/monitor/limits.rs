@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::backends::auto_limit::{AutoLimit, LimitNeed, LimitReport};
+use weir_balance::backends::auto_limit::{AutoLimit, CauseReport, LimitNeed, LimitReport};
 use weir_balance::table::{Group, Table};
 use weir_cluster::LimitMessage;
 
@@ -43,7 +43,7 @@ impl LimitExchange {
         let (needs, delays): (BTreeMap<_, _>, BTreeMap<_, _>) = self
             .limits
             .iter()
-            .filter_map(|(&key, limit)| Some((key, to_message(key, limit.report(now_micros)?))))
+            .filter_map(|(&key, limit)| Some((key, to_message(key, limit, now_micros)?)))
             .partition(|(_, message)| message.is_needed);
         self.needed.keys = needs.keys().copied().collect();
         let due = self.needed.take(REPORTS_MAX).into_iter();
@@ -53,8 +53,14 @@ impl LimitExchange {
 
     /// Passes on the message of another node, if it is about a known limit.
     pub(super) fn receive(&self, message: LimitMessage, now_micros: u64) {
-        if let Some(limit) = self.limits.get(&message.key) {
-            limit.receive(to_report(message), now_micros);
+        let Some(limit) = self.limits.get(&message.key) else {
+            return;
+        };
+        if let Some(report) = to_report(message) {
+            limit.receive(report, now_micros);
+        }
+        if let Some((counter, work)) = message.cause {
+            limit.receive_cause(CauseReport { counter, work });
         }
     }
 }
@@ -64,33 +70,36 @@ fn message_key(group: &Group) -> u64 {
     !limit_key(group)
 }
 
-fn to_message(key: u64, report: LimitReport) -> LimitMessage {
+/// Returns `None` if the limit has nothing to report.
+fn to_message(key: u64, limit: &AutoLimit, now_micros: u64) -> Option<LimitMessage> {
+    let (report, cause) = (limit.report(now_micros), limit.report_cause());
     let (need, time) = match report {
-        LimitReport::Delay(delay) => (None, delay),
-        LimitReport::Need(need) => (Some(need), need.patience),
-        LimitReport::Refutation => (None, Duration::ZERO),
+        Some(LimitReport::Delay(delay)) => (None, delay),
+        Some(LimitReport::Need(need)) => (Some(need), need.patience),
+        Some(LimitReport::Refutation) | None => (None, Duration::ZERO),
     };
-    LimitMessage {
+    (report.is_some() || cause.is_some()).then(|| LimitMessage {
         key,
         is_needed: need.is_some(),
         is_proved: need.is_some_and(|need| need.is_proved),
         is_undelayed: need.is_some_and(|need| need.is_undelayed),
-        is_refuted: report == LimitReport::Refutation,
+        is_refuted: report == Some(LimitReport::Refutation),
         micros: time.as_micros().try_into().unwrap_or(u32::MAX),
-    }
+        cause: cause.map(|cause| (cause.counter, cause.work)),
+    })
 }
 
-fn to_report(message: LimitMessage) -> LimitReport {
+fn to_report(message: LimitMessage) -> Option<LimitReport> {
     let time = Duration::from_micros(message.micros.into());
     if message.is_needed {
-        LimitReport::Need(LimitNeed {
+        Some(LimitReport::Need(LimitNeed {
             is_proved: message.is_proved,
             is_undelayed: message.is_undelayed,
             patience: time,
-        })
+        }))
     } else if message.is_refuted {
-        LimitReport::Refutation
+        Some(LimitReport::Refutation)
     } else {
-        LimitReport::Delay(time)
+        (!time.is_zero()).then_some(LimitReport::Delay(time))
     }
 }

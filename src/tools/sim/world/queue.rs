@@ -134,11 +134,14 @@ impl World<'_> {
             .filter(|group| group.has_auto_limit())
             .map(|group| group.auto_limit());
         for (sender, limit) in limits.clone().enumerate() {
-            let Some(report) = limit.report(now_micros) else {
-                continue;
-            };
+            let (report, cause) = (limit.report(now_micros), limit.report_cause());
             for (_, other) in limits.clone().enumerate().filter(|(at, _)| *at != sender) {
-                other.receive(report, now_micros);
+                if let Some(report) = report {
+                    other.receive(report, now_micros);
+                }
+                if let Some(cause) = cause {
+                    other.receive_cause(cause);
+                }
             }
         }
     }

@@ -15,12 +15,13 @@ use super::class_times::ClassTimes;
 use super::classes::LimitedClasses;
 use super::detector::Evidence;
 use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
+use super::proof::{Proof, VERDICT_LENGTH};
 use super::state::Conclusion;
 use super::window::{PendingRequest, SentRequest, Window};
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
-use crate::backends::queue::caps::BackendPressure;
+use crate::backends::queue::caps::{BackendPressure, Restraint};
 use crate::backends::queue::causes::WorkSample;
 
 /// How long a response from behind a backlog is awaited.
@@ -33,18 +34,12 @@ const PROOF_TIME_MIN: Duration = Duration::from_secs(10);
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// It lasts this long after slow requests have held up others. A flood of those needs many seconds
-/// to fill the backends again, and no request waits in the meantime.
+/// to fill the backends again, and no request waits in the meantime. Brief waits count for as long,
+/// because a small window causes them even without an overload.
 const HARM_MEMORY: Duration = Duration::from_secs(25);
 
 /// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
 const LASTING_DELAY: Duration = Duration::from_secs(5);
-
-/// A small window causes brief waits even without an overload, so they count only for this long.
-const BRIEF_WAITS_MAX: Duration = Duration::from_secs(45);
-
-/// This many quick responses in a row prove the queue. As many slow ones that have met no queue
-/// refute it.
-const VERDICT_LENGTH: usize = 3;
 
 /// A backend without room gets a request at most this often.
 const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -73,24 +68,11 @@ pub(super) struct ActiveLimit {
     released: BTreeSet<BackendSlot>,
     /// The number of the newest request.
     newest: u64,
-    /// The requests that have met no queue since the last quick response, with the time from which
-    /// each is slow.
-    checks: Vec<(SentRequest, Duration)>,
     proof: Proof,
-    /// The number of other nodes that need the limit too. A request can meet their queue.
-    peers: u32,
-}
-
-#[derive(Default)]
-struct Proof {
-    /// The number of quick responses since the last slow check.
-    quick: usize,
-    /// When the request was sent that has made these enough.
-    sent: Option<Duration>,
-    /// The time of the first response, or of the latest that has shown a shrinking backlog.
-    least: Option<Duration>,
     /// Until when slow responses refute nothing, because the end would release a flood.
     flood_end: Duration,
+    /// The number of other nodes that need the limit too. A request can meet their queue.
+    peers: u32,
 }
 
 impl ActiveLimit {
@@ -121,8 +103,8 @@ impl ActiveLimit {
             released: BTreeSet::new(),
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
-            checks: Vec::new(),
             proof: Proof::default(),
+            flood_end: Duration::ZERO,
             peers: 0,
         };
         active.classes.set_bypassing(evidence.bypassing, now);
@@ -150,6 +132,11 @@ impl ActiveLimit {
         self.phase
     }
 
+    /// Reports whether a previous process has found it, so that it knows no usual times or delay.
+    pub(super) fn is_resumed(&self) -> bool {
+        self.evidence.delay.is_zero()
+    }
+
     pub(super) fn evidence(&self) -> Evidence {
         self.evidence
     }
@@ -162,14 +149,13 @@ impl ActiveLimit {
             LimitPhase::Limiting => true,
             LimitPhase::Behind | LimitPhase::Testing => false,
         };
-        let is_quick = self.proof.quick >= VERDICT_LENGTH && self.slow_checks(now).count() == 0;
         // A delay that matters to clients would not show in a slow class.
         let is_undelayed = |class| {
             self.classes[class].queued_for(now) < REPORT_INTERVAL
                 && self.classes.usual_or_max(class) < self.evidence.patience / 4
         };
-        (is_own && now < self.deadline).then_some(LimitNeed {
-            is_proved: self.is_proved() && is_quick,
+        (is_own && now < self.deadline && !self.is_refuted(now)).then_some(LimitNeed {
+            is_proved: self.is_proved() && self.proof.is_quick(now),
             is_undelayed: self.classes.reference(now).is_some_and(is_undelayed),
             patience: self.evidence.patience,
         })
@@ -191,11 +177,8 @@ impl ActiveLimit {
 
     /// Returns the state of the backends, if caps are needed. Before the proof, that is the case
     /// only in a cluster, where one slow request from each node can prevent the drain.
-    pub(super) fn pressure(&mut self, now: Duration) -> Option<BackendPressure> {
+    pub(super) fn pressure(&self, now: Duration) -> Option<BackendPressure> {
         let is_delayed = self.is_shared_drain() || self.is_delayed(now);
-        if is_delayed && self.is_proved() {
-            self.note_harm(now);
-        }
         let reference = self.classes.reference(now);
         (self.is_proved() || is_delayed).then_some(BackendPressure {
             is_late: reference.is_some_and(|class| self.classes[class].is_too_late(now)),
@@ -213,11 +196,9 @@ impl ActiveLimit {
         now: Duration,
     ) -> WorkSample {
         let times = self.classes[request.class];
-        // A limit that a previous process has found knows no usual times.
-        let is_resumed = self.evidence.delay.is_zero();
         WorkSample {
             took: took.unwrap_or(now.saturating_sub(request.sent)),
-            usual: if is_resumed {
+            usual: if self.is_resumed() {
                 times.base()
             } else {
                 times.usual()
@@ -252,7 +233,7 @@ impl ActiveLimit {
         let window = self.windows.get(&backend);
         let is_slower = self.others.is_none()
             && window.is_some_and(|one| one.is_in_vain(now))
-            && now >= self.proof.flood_end;
+            && now >= self.flood_end;
         if is_slower {
             self.windows.remove(&backend);
             self.released.insert(backend);
@@ -319,7 +300,7 @@ impl ActiveLimit {
         let has_joined = self.evidence.is_from_peer && !self.is_proved() && self.covers(backend);
         let is_reserved = self.tests(backend) || has_joined;
         (!is_reserved || can_show_queue())
-            && (self.room(backend, now) > 0 || self.would_overtake(backend, class))
+            && (self.room(backend, now) > 0 || self.would_overtake(backend, class, now))
     }
 
     /// Returns how many more requests a backend may get, or 1 if it has no window.
@@ -369,7 +350,8 @@ impl ActiveLimit {
             Entry::Vacant(entry) => entry.insert(self.others.clone()?),
         };
         // Before the proof, only a few probes can be ahead of it.
-        let met_no_queue = window.is_drained() && (window.is_empty() || !is_proved);
+        let is_first = window.is_empty();
+        let met_no_queue = window.is_drained() && (is_first || !is_proved);
         self.newest += 1;
         let pending = PendingRequest {
             number: self.newest,
@@ -377,6 +359,9 @@ impl ActiveLimit {
             probe_interval: spacing.max(2 * time),
         };
         window.push(pending, is_proved, now);
+        if !is_first {
+            self.await_first_response(backend, now);
+        }
         let request = SentRequest {
             backend,
             class,
@@ -392,7 +377,7 @@ impl ActiveLimit {
             } else {
                 self.evidence.delay / 2
             };
-            self.checks.push((request, now + time + grace));
+            self.proof.add_check(request, now + time + grace);
         }
         Some(request)
     }
@@ -402,7 +387,7 @@ impl ActiveLimit {
         if let Some(window) = self.windows.get_mut(&request.backend) {
             window.withdraw(request.number);
         }
-        self.end_check(request, now);
+        self.proof.end_check(request, now);
     }
 
     pub(super) fn record_response(&mut self, request: SentRequest, took: Duration, now: Duration) {
@@ -426,11 +411,7 @@ impl ActiveLimit {
                 }
                 self.deadline = now + (3 * took).clamp(PROOF_TIME_MIN, DRAIN_MAX);
             }
-            let least = self.proof.least.get_or_insert(took);
-            let is_shrinking = took > PROOF_TIME_MIN && took < *least * 9 / 10;
-            if is_shrinking {
-                *least = took;
-            }
+            let is_shrinking = took > PROOF_TIME_MIN && self.proof.note_backlog(took);
             // Other nodes may have begun later, and their slow requests have yet to get pauses.
             if is_shrinking || self.is_shared_drain() && self.is_draining(request.backend) {
                 self.deadline = now + DRAIN_MAX;
@@ -447,11 +428,13 @@ impl ActiveLimit {
             .quick_time(request.class)
             .is_some_and(|time| took < time)
         {
-            self.count_quick(now.saturating_sub(took), now);
+            self.proof.count_quick(now.saturating_sub(took), now);
+            if self.phase == LimitPhase::Draining && self.proof.is_quick(now) {
+                self.begin_limiting(now);
+            }
         }
-        self.end_check(request, now);
-        self.classes
-            .record_response(request.class, took, is_prompt, now);
+        self.proof.end_check(request, now);
+        self.classes.record_response(request, took, is_prompt, now);
         self.adjust(request, took, now);
     }
 
@@ -465,7 +448,7 @@ impl ActiveLimit {
         let Some(late_sent) = late_sent else {
             return self.cancel();
         };
-        if self.proof.sent.is_some_and(|sent| sent <= late_sent) {
+        if self.proof.was_quick_by(late_sent) {
             self.cover(None);
             self.begin_limiting(now);
         }
@@ -476,40 +459,31 @@ impl ActiveLimit {
         if is_congested {
             self.congested = now;
         }
-        if now < self.congested + BRIEF_WAITS_MAX {
+        if now < self.congested + HARM_MEMORY {
             self.prolong(now);
         }
     }
 
-    /// Records that slow requests hold up others, in the queue or in the backends.
-    pub(super) fn note_harm(&mut self, now: Duration) {
-        self.congested = now;
-        self.last_until(now + HARM_MEMORY);
-    }
-
-    /// Counts the length of delays from now on, because their cause is still in the backends.
-    pub(super) fn restart_delays(&mut self, now: Duration) {
-        self.classes.restart_delays(now);
-    }
-
-    pub(super) fn note_flood(&mut self, now: Duration) {
-        if self.is_proved() {
-            self.proof.flood_end = now + IDLE_MAX;
+    /// Records that the causes of the overload are being held back.
+    pub(super) fn note_restraint(&mut self, restraint: Restraint, now: Duration) {
+        self.prolong(now);
+        if restraint.is_contested || self.is_delayed(now) {
+            self.congested = now;
+            self.last_until(now + HARM_MEMORY);
+        }
+        // The cause of a delay is still in the backends, so its length does not count yet.
+        if restraint.has_pending_pause {
+            self.classes.restart_delays(now);
+        }
+        if restraint.has_flood && self.is_proved() {
+            self.flood_end = now + IDLE_MAX;
         }
     }
 
-    pub(super) fn prolong(&mut self, now: Duration) {
-        self.last_until(now + IDLE_MAX);
-    }
-
-    /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
-    /// would serve nobody, and add to the backlog. Later the loss counts as a brief wait, because a
-    /// backend can be full again before its window is.
+    /// Counts a lost client as a brief wait, because a backend can be full before its window is.
     pub(super) fn note_lost_client(&mut self, backend: BackendSlot, now: Duration) {
         self.note_waiting(false, now);
-        if self.phase == LimitPhase::Draining && self.covers(backend) && !self.has_response() {
-            self.deadline = now + DRAIN_MAX;
-        }
+        self.await_first_response(backend, now);
     }
 
     /// Takes note of the reports of the other nodes. One that has the proof fills the backends
@@ -539,14 +513,20 @@ impl ActiveLimit {
     pub(super) fn is_slower_too(&self, now: Duration) -> bool {
         let reference = self.classes.reference(now);
         let is_slow = reference.is_some_and(|class| self.classes[class].has_long_delay(now));
-        self.is_proved() && is_slow && now >= self.proof.flood_end
+        self.is_proved() && is_slow && now >= self.flood_end
     }
 
-    /// Reports whether it began with a growing delay, which has gone.
-    pub(super) fn has_cured_queue(&self, now: Duration) -> bool {
-        let reference = self.classes.reference(now);
-        let has_slowed = reference.is_some_and(|class| self.classes[class].has_slowed());
-        self.evidence.has_grown && !has_slowed && self.released.is_empty()
+    /// Returns the least delay that would show a queue after this `conclusion`, even if it came at
+    /// once. After a refutation, that is twice the delay of the drained backends.
+    pub(super) fn relapse_delay(&self, conclusion: Conclusion, now: Duration) -> Option<Duration> {
+        let reference = self.classes.reference(now).map(|class| self.classes[class]);
+        let has_slowed = reference.is_some_and(ClassTimes::has_slowed);
+        let has_cured_queue = self.evidence.has_grown && !has_slowed && self.released.is_empty();
+        match conclusion {
+            Conclusion::Recovered => has_cured_queue.then_some(Duration::ZERO),
+            Conclusion::Refuted => Some(2 * reference?.least_delay()?),
+            Conclusion::TurnedOff => None,
+        }
     }
 
     pub(super) fn cancel(&mut self) {
@@ -555,10 +535,10 @@ impl ActiveLimit {
 
     /// Returns why the limit is over, if it is.
     pub(super) fn conclusion(&self, now: Duration) -> Option<Conclusion> {
-        // Without a response, this node knows less than one that still needs the limit.
-        let follows = self.is_shared() && (self.is_proved() || !self.has_response());
-        let is_expired = now >= self.deadline && !(follows && self.phase != LimitPhase::Testing);
-        if self.is_refuted(now) || is_expired && !self.is_proved() {
+        // A node that left alone would release its flood, and the others could prove nothing.
+        let follows = self.is_shared() && self.phase != LimitPhase::Testing;
+        let is_expired = now >= self.deadline && !follows;
+        if self.is_refuted(now) && !self.is_shared_drain() || is_expired && !self.is_proved() {
             Some(Conclusion::Refuted)
         } else {
             is_expired.then_some(Conclusion::Recovered)
@@ -567,6 +547,18 @@ impl ActiveLimit {
 
     fn is_proved(&self) -> bool {
         self.phase == LimitPhase::Limiting
+    }
+
+    /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
+    /// would serve nobody, and add to the backlog.
+    fn await_first_response(&mut self, backend: BackendSlot, now: Duration) {
+        if self.phase == LimitPhase::Draining && self.covers(backend) && !self.has_response() {
+            self.deadline = now + DRAIN_MAX;
+        }
+    }
+
+    fn prolong(&mut self, now: Duration) {
+        self.last_until(now + IDLE_MAX);
     }
 
     fn last_until(&mut self, end: Duration) {
@@ -589,10 +581,11 @@ impl ActiveLimit {
     }
 
     /// Reports whether a response would acknowledge the requests in a window long before they end.
-    fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
+    fn would_overtake(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
         let expected = self.classes[class].expected();
         let both = self.windows.get(&backend).zip(expected);
         self.is_proved()
+            && !self.classes[class].has_stale_base(now)
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
@@ -609,7 +602,7 @@ impl ActiveLimit {
             && self.classes[class].queued_for(now) >= LASTING_DELAY;
         self.blames_other_nodes(class, now)
             && !self.classes.has_slowed_alone(class, now)
-            && (is_lasting || self.slow_checks(now).any(|slow| slow == class))
+            && (is_lasting || self.proof.slow_checks(now).any(|slow| slow == class))
     }
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
@@ -632,26 +625,14 @@ impl ActiveLimit {
         self.others.is_some() || self.windows.contains_key(&backend)
     }
 
-    /// Forgets a check, unless it is already slow.
-    fn end_check(&mut self, request: SentRequest, now: Duration) {
-        self.checks
-            .retain(|(check, end)| check.number != request.number || *end <= now);
-    }
-
-    /// Returns the class of each check that has been slow.
-    fn slow_checks(&self, now: Duration) -> impl Iterator<Item = UrlClass> {
-        let slow = self.checks.iter().filter(move |(_, end)| *end <= now);
-        slow.map(|(request, _)| request.class)
-    }
-
     /// The slow checks must be of several classes if several were late, because one that has become
     /// slow by itself may be what fills the backends.
     fn is_refuted(&self, now: Duration) -> bool {
         let checks = || {
-            let slow = self.slow_checks(now);
+            let slow = self.proof.slow_checks(now);
             slow.filter(|class| !self.blames_other_nodes(*class, now))
         };
-        if checks().count() < VERDICT_LENGTH || now < self.proof.flood_end {
+        if checks().count() < VERDICT_LENGTH || now < self.flood_end {
             return false;
         }
         let slow: ClassSet = checks().collect();
@@ -660,21 +641,6 @@ impl ActiveLimit {
         let late = self.classes.late().iter();
         let telling = late.filter(|class| self.quick_time(*class).is_some() && is_in_use(*class));
         slow.iter().count() >= telling.count().min(VERDICT_LENGTH)
-    }
-
-    fn count_quick(&mut self, sent: Duration, now: Duration) {
-        if self.slow_checks(now).next().is_some() {
-            self.proof.quick = 0;
-        }
-        self.checks.clear();
-        self.proof.quick += 1;
-        if self.proof.quick < VERDICT_LENGTH {
-            return;
-        }
-        self.proof.sent.get_or_insert(sent);
-        if self.phase == LimitPhase::Draining {
-            self.begin_limiting(now);
-        }
     }
 
     fn begin_limiting(&mut self, now: Duration) {
@@ -696,6 +662,8 @@ impl ActiveLimit {
         };
         // The backends are slower only if no smaller window could make responses quicker.
         let may_rise = window.size(true) == 1 && !may_be_foreign;
+        // Otherwise the other classes could keep the window from ever being empty.
+        let awaits_base = may_rise && self.classes.has_stale_base(request.class, now);
         let times = &mut self.classes[request.class];
         let patience = self.evidence.patience;
         if is_proved && let Some(usual) = times.usual().filter(|usual| *usual < patience / 2) {
@@ -711,11 +679,11 @@ impl ActiveLimit {
         // In a cluster, this node would only make room for the others.
         let must_measure = self.peers == 0 && times.has_standing_delay(now);
         if lateness > 1.0 {
-            times.note_too_late(now);
+            times.note_too_late(took, patience, now);
         }
         if lateness > 1.0 || must_measure {
             window.decrease(lateness, request.number, self.newest);
-        } else if !is_delayed {
+        } else if !is_delayed && !awaits_base {
             window.increase(acknowledgement);
         }
     }

@@ -20,6 +20,9 @@ const FOREIGN_QUEUE_ROUNDS: u32 = 10;
 /// Late responses lower the caps for this long, which is until their next review.
 const LATE_MEMORY: Duration = Duration::from_millis(500);
 
+/// A late class may keep a window at one for this many response times, to meet an empty backend.
+const STALE_ROUNDS: u32 = 3;
+
 /// When classes are compared, the time of a response counts double once it is this old.
 const DOUBLING_AGE: Duration = Duration::from_secs(16);
 
@@ -35,6 +38,8 @@ pub(super) struct ClassTimes {
     has_recovered: bool,
     /// Until when its responses count as later than clients tolerate.
     late_end: Duration,
+    /// Until when that may be because its base time is too low.
+    stale_end: Duration,
     /// When it last had a response, or the limit began.
     responded: Duration,
     /// When a response last took about the usual time.
@@ -62,6 +67,7 @@ impl ClassTimes {
             base: usual,
             has_recovered: false,
             late_end: Duration::ZERO,
+            stale_end: Duration::ZERO,
             responded: now,
             undelayed: Duration::ZERO,
             delay: OngoingDelay::new(now),
@@ -98,12 +104,10 @@ impl ClassTimes {
             // A time of zero would never age.
             self.best = Some((took.max(Duration::from_micros(1)), now));
         }
-        // Quicker responses acknowledge most slow requests, so `update_base` may not see one.
-        let base = *self.base.get_or_insert(took);
         self.has_recovered |= is_prompt;
         self.responded = now;
         let is_about = |time: Duration| took <= time * 3 / 2;
-        if is_about(base) {
+        if self.base.is_none_or(is_about) {
             self.above_base = OngoingDelay::new(now);
         } else {
             self.above_base.add(took);
@@ -116,10 +120,15 @@ impl ClassTimes {
         }
     }
 
+    pub(super) fn set_first_base(&mut self, took: Duration) {
+        self.base.get_or_insert(took);
+    }
+
     /// Moves the base time towards that of a request that has met no queue of this node. It exceeds
     /// the usual time only if it `may_rise`.
     pub(super) fn update_base(&mut self, took: Duration, may_rise: bool) {
         let mean = self.base.map(|base| (base + took) / 2);
+        self.stale_end = Duration::ZERO;
         self.base = if may_rise {
             mean
         } else {
@@ -128,11 +137,26 @@ impl ClassTimes {
     }
 
     /// Records that a response has taken longer than clients tolerate.
-    pub(super) fn note_too_late(&mut self, now: Duration) {
+    pub(super) fn note_too_late(&mut self, took: Duration, patience: Duration, now: Duration) {
         // The first may be chance.
         if self.above_base.responses > 1 {
             self.late_end = now + LATE_MEMORY;
+            // A response for which few clients would wait is probably that of a long poll.
+            if took < patience {
+                self.stale_end = now + STALE_ROUNDS * took;
+            }
         }
+    }
+
+    /// Reports whether it has been too late ever since a request last met an empty backend.
+    pub(super) fn has_stale_base(self, now: Duration) -> bool {
+        self.above_base.responses > 1 && now < self.stale_end
+    }
+
+    /// Returns by how much its best response has exceeded the usual time.
+    pub(super) fn least_delay(self) -> Option<Duration> {
+        let (best, _) = self.best?;
+        best.checked_sub(self.usual?)
     }
 
     pub(super) fn is_too_late(self, now: Duration) -> bool {
@@ -159,6 +183,13 @@ impl ClassTimes {
     /// Returns true once after each recovery.
     pub(super) fn take_recovery(&mut self) -> bool {
         std::mem::take(&mut self.has_recovered)
+    }
+
+    /// Counts the late response of a similar class for its own delay, if it has one.
+    pub(super) fn confirm_delay(&mut self) {
+        if self.delay.responses > 0 {
+            self.delay.add(Duration::ZERO);
+        }
     }
 
     /// Counts the length of a delay from now on.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::active::DRAIN_MAX;
 use super::class_times::ClassTimes;
+use super::window::SentRequest;
 use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 
 /// By this factor, the time of a class is beyond what a changing queue explains.
@@ -85,15 +86,35 @@ impl LimitedClasses {
 
     pub(super) fn record_response(
         &mut self,
-        class: UrlClass,
+        request: SentRequest,
         took: Duration,
         is_prompt: bool,
         now: Duration,
     ) {
-        self[class].record_response(took, is_prompt, now);
-        if is_prompt {
-            self.late = self.late.without(class);
+        let times = &mut self[request.class];
+        // Quicker responses acknowledge most slow requests, so `update_base` may not see one.
+        if !request.is_behind_backlog {
+            times.set_first_base(took);
         }
+        times.record_response(took, is_prompt, now);
+        if is_prompt {
+            self.late = self.late.without(request.class);
+            return;
+        }
+        // A site with many similar pages must not need longer to see that all have become slower.
+        let usual = self.usual_or_max(request.class);
+        for class in self.late.without(request.class).iter() {
+            if usual / CLEARLY_SLOWER < self.usual_or_max(class) {
+                self[class].confirm_delay();
+            }
+        }
+    }
+
+    /// Reports whether any class but this one must meet an empty backend to learn its base time.
+    /// Until it has, its late responses keep the windows small, which can last for minutes.
+    pub(super) fn has_stale_base(&self, except: UrlClass, now: Duration) -> bool {
+        let mut others = self.reliable_among(self.all.without(except));
+        others.any(|class| self[class].has_stale_base(now))
     }
 
     /// Counts the length of all delays from now on.

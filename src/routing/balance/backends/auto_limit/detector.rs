@@ -34,6 +34,10 @@ const LOST_SHARE_MIN: f32 = 0.3;
 /// Late requests and lost clients count for this long.
 const MEMORY: Duration = Duration::from_secs(5);
 
+/// They count for up to this long if they are rare. Otherwise ten quiet nodes may never start the
+/// limit. The price is that they also start it when a nearly full database becomes slower.
+const MEMORY_MAX: Duration = Duration::from_secs(20);
+
 /// The late requests of a group, or of one backend.
 #[derive(Default)]
 pub(super) struct Detector {
@@ -157,8 +161,10 @@ impl Detector {
     /// Forgets what is too old to count.
     pub(super) fn expire(&mut self, now: Duration) {
         self.streaks
-            .retain(|_, streak| now < streak.updated + MEMORY);
-        self.lost.retain(|lost| now < lost.left + MEMORY);
+            .retain(|_, streak| now < streak.updated + streak.memory());
+        let memory = self.streaks.values().map(Streak::memory).max();
+        self.lost
+            .retain(|lost| now < lost.left + memory.unwrap_or(MEMORY));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -395,6 +401,18 @@ impl Streak {
     /// Reports whether it is more than chance: a reliable class was late twice in a row.
     fn is_unusual(&self) -> bool {
         self.was_reliable && self.length > 1
+    }
+
+    /// Returns the time in which a block of its requests is expected. Long polls are always late,
+    /// so that they would add up to a streak however rare they are.
+    fn memory(&self) -> Duration {
+        if !self.was_reliable {
+            return MEMORY;
+        }
+        let lasted = self.updated.saturating_sub(self.began);
+        let gap = lasted.checked_div(self.length.saturating_sub(1) as u32);
+        gap.map_or(MEMORY_MAX, |gap| BLOCK_LENGTH as u32 * gap)
+            .clamp(MEMORY, MEMORY_MAX)
     }
 
     fn is_long(&self) -> bool {

@@ -14,6 +14,7 @@ mod class_times;
 mod classes;
 mod detector;
 mod peers;
+mod proof;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -40,6 +41,7 @@ use super::availability::ClientMark;
 use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
 use super::queue::caps::BackendPressure;
+pub use super::queue::causes::CauseReport;
 use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
@@ -205,6 +207,22 @@ impl AutoLimit {
         }
     }
 
+    /// Returns what this node has newly learned about a cause of the overload, for the others.
+    #[must_use]
+    pub fn report_cause(&self) -> Option<CauseReport> {
+        if self.limited_classes().is_empty() {
+            return None;
+        }
+        self.queue.take_cause_report()
+    }
+
+    /// Records what another node has learned about a cause, if that sends requests here too.
+    pub fn receive_cause(&self, report: CauseReport) {
+        if !self.limited_classes().is_empty() {
+            self.queue.record_cause_report(report);
+        }
+    }
+
     /// Ends the limit if `group` no longer has the key, so that its caps hold no request back.
     pub(super) fn end_if_turned_off(&self, group: &Group) {
         if !self.limited_classes().is_empty() && !group.has_auto_limit() {
@@ -225,9 +243,7 @@ impl AutoLimit {
         let is_awaited = self
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
-        let is_contested = self.queue.has_contested_cap();
-        let has_pending_pause = self.queue.has_pending_pause();
-        let has_flood = self.queue.holds_back_flood();
+        let restraint = self.queue.restraint();
         let congestion = self.queue.congestion(now_micros);
         // Requests that wait for a cap show nothing about the windows.
         let is_congested = !self.queue.has_caps()
@@ -235,21 +251,11 @@ impl AutoLimit {
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
-            if is_contested {
-                active.note_harm(now);
-            }
-            if has_pending_pause {
-                active.restart_delays(now);
-            }
-            if has_flood {
-                active.note_flood(now);
+            if let Some(restraint) = restraint {
+                active.note_restraint(restraint, now);
             }
             if is_awaited {
                 active.note_waiting(is_congested, now);
-                // A capped client that leaves early waits only briefly, however much it sends.
-                if self.queue.has_caps() {
-                    active.prolong(now);
-                }
                 // A quick request may be admitted to a window that has no room for others.
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);

@@ -32,7 +32,10 @@
 //! | and not one that has become slow by itself | the pages are paused for it: 62 % instead of 82 |
 //! | long delays are blamed for longer | 4 of 24 of the hardest runs fail instead of 1 |
 //! | abandoned requests are awaited during a delay | 2 of 60 of those fail instead of none |
-//! | a node with few requests awaits abandoned ones early | 4 of 12 of the hardest runs fail |
+//! | abandoned requests are awaited early (on one node too) | 4 of 12 of the hardest runs fail |
+//! | nodes leave a drain together | 12 of 30 of the hardest runs fail instead of 7 |
+//! | they share the work of causes | 7 points fewer in those runs |
+//! | similar clients share their pauses | five addresses leave 51 % instead of 85 |
 //! | a refutation spreads | the nodes restart each other: 40 to 60 % for minutes |
 //!
 //! Rejected: blaming other nodes before the proof, which held requests back for longer when a

@@ -20,7 +20,8 @@ use crate::table::Group;
 /// The time between two tests.
 const TEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// For this long after a limit has cured a queue, a sudden delay is probably that queue again.
+/// For this long after a limit, a sudden delay can start it again. It may be the queue that it had
+/// cured, or one that its release has caused, such as a retry storm that would never end.
 const RELAPSE_TIME: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
@@ -32,8 +33,8 @@ pub(super) struct LimitState {
     active: Option<Box<ActiveLimit>>,
     peers: PeerLimits,
     next_test: Duration,
-    /// Until when a delay need not grow to start the limit.
-    relapse_end: Duration,
+    /// A delay that need not grow to start the limit, and until when that holds.
+    relapse: Option<(Duration, Duration)>,
     /// By when the requests that had waited for the last limit were sent. They went out together,
     /// so their responses come in the order of their delays, which would look like a rise.
     flushed: Duration,
@@ -240,7 +241,8 @@ impl LimitState {
         let is_limiting = self
             .active()
             .is_some_and(|active| active.phase() == LimitPhase::Limiting);
-        evidence.has_grown |= (is_limiting || self.now < self.relapse_end)
+        let is_relapse = |(delay, end)| evidence.delay >= delay && self.now < end;
+        evidence.has_grown |= (is_limiting || self.relapse.is_some_and(is_relapse))
             && detector.has_late_responses(evidence.class);
         let must_drain = evidence.has_grown || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
@@ -306,12 +308,8 @@ impl LimitState {
             self.peers
                 .note_refutation(active.phase() == LimitPhase::Limiting, self.now);
         }
-        let was_queue = conclusion == Conclusion::Recovered && active.has_cured_queue(self.now);
-        self.relapse_end = if was_queue {
-            self.now + RELAPSE_TIME
-        } else {
-            Duration::ZERO
-        };
+        let delay = active.relapse_delay(conclusion, self.now);
+        self.relapse = delay.map(|delay| (delay, self.now + RELAPSE_TIME));
         self.detectors.clear();
         self.flushed = self.now + LATE_MIN;
         if let Some(name) = self.logged_as.take() {
@@ -329,11 +327,15 @@ impl LimitState {
             && active.phase() != LimitPhase::Testing
             && self.logged_as.is_none()
         {
+            let state = if active.is_resumed() {
+                "was falling behind before the upgrade: the adaptive limit continues".to_owned()
+            } else {
+                let delay = active.evidence().delay.as_millis();
+                format!("is falling behind by {delay} ms: the adaptive limit has started")
+            };
             tracing::warn!(
-                "group {} is falling behind by {} ms: the adaptive limit has started; to turn it \
-                 off, remove requests_max = \"auto\"",
+                "group {} {state}; to turn it off, remove requests_max = \"auto\"",
                 group.name(),
-                active.evidence().delay.as_millis(),
             );
             self.logged_as = Some(Arc::clone(group.shared_name()));
         }

@@ -116,7 +116,9 @@ fn backend_gets_one_request_and_ever_rarer_probes_until_the_proof() {
         .collect();
     assert_eq!(sent, [0, 1, 3, 7, 11]);
     assert!(active.send(FIRST, files(), millis(11_000)).is_none());
-    assert_eq!(active.conclusion(DRAIN_MAX), Some(Conclusion::Refuted));
+    // Without any response, it lasts while probes are needed.
+    let conclusions = [10, 11].map(|second| active.conclusion(millis(1000 * second) + DRAIN_MAX));
+    assert_eq!(conclusions, [None, Some(Conclusion::Refuted)]);
 }
 
 #[test]
@@ -163,6 +165,35 @@ fn probes_of_a_drain_are_rare_in_a_cluster_with_a_long_backlog() {
 }
 
 #[test]
+fn nodes_leave_a_drain_together() {
+    let mut active = begin(LimitPhase::Draining, None);
+    active.follow(&peers(1, Duration::ZERO), Duration::ZERO);
+    let now = drain(&mut active, millis(2000));
+    assert_eq!((active.conclusion(now), active.need(now)), (None, None));
+    active.follow(&peers(0, now), now);
+    assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
+    let relapse = active.relapse_delay(Conclusion::Refuted, now);
+    assert_eq!(relapse, Some(2 * (millis(2000) - USUAL)));
+}
+
+#[test]
+fn resumed_limit_does_not_take_a_backlog_for_the_base_time() {
+    let evidence = Evidence {
+        delay: Duration::ZERO,
+        patience: 8 * USUAL,
+        ..begin(LimitPhase::Draining, None).evidence()
+    };
+    let mut active = ActiveLimit::resume(evidence, ClassSet::ALL, 1.0, Duration::ZERO);
+    let mut now = Duration::ZERO;
+    for took in [millis(9000), USUAL, millis(1000)] {
+        let request = active.send(FIRST, page(), now).unwrap();
+        now += took;
+        active.record_response(request, took, now);
+    }
+    assert_eq!(active.size([FIRST].into_iter()), 1);
+}
+
+#[test]
 fn refutation_of_another_node_ends_the_limit_only_where_responses_are_slow_too() {
     for (took, has_ended) in [(USUAL, false), (millis(400), true)] {
         let mut active = begin(LimitPhase::Draining, None);
@@ -173,7 +204,7 @@ fn refutation_of_another_node_ends_the_limit_only_where_responses_are_slow_too()
             state
                 .active_mut()
                 .unwrap()
-                .prolong(start + millis(1000 * second));
+                .note_waiting(true, start + millis(1000 * second));
             state.advance(start + millis(1000 * second));
             let now = state.now();
             let request = state.active_mut().unwrap().send(FIRST, page(), now);
@@ -211,6 +242,7 @@ fn delay_stays_a_queue_while_another_node_has_quick_responses() {
     for _ in 0..100 {
         active.follow(&peers(1, now), now);
         active.note_undelayed_peer(now);
+        active.note_waiting(true, now);
         let request = active.send(FIRST, page(), now).unwrap();
         now += millis(1000);
         active.record_response(request, millis(1000), now);

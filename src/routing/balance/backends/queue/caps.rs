@@ -48,6 +48,10 @@ const BACK_OFF: f32 = 4.0;
 /// The longest pause, in reviews. The time of a request in the queue of a backend counts too.
 const PAUSE_MAX: f32 = 80.0;
 
+/// Clients share their pauses if they are this many, and their work differs by less than this.
+const SHARING_CLIENTS_MIN: usize = 3;
+const SIMILAR_WORK: f32 = 2.0;
+
 /// Which places of a group are scarce.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Scarcity {
@@ -71,6 +75,17 @@ pub(crate) struct BackendPressure {
     pub(crate) has_small_windows: bool,
     /// How long clients wait before they give up.
     pub(crate) patience: Duration,
+}
+
+/// What the adaptive limit must know about causes that are being held back.
+#[derive(Clone, Copy)]
+pub(crate) struct Restraint {
+    /// True if a client or URL class is holding up others, or fills the windows without a cap.
+    pub(crate) is_contested: bool,
+    /// True if a pause has yet to take effect, because earlier requests are in flight.
+    pub(crate) has_pending_pause: bool,
+    /// True if requests of a flood are waiting.
+    pub(crate) has_flood: bool,
 }
 
 #[derive(Default)]
@@ -106,6 +121,8 @@ struct Cap {
     excess: f32,
     /// True if no request has begun since it was lowered for a delay.
     is_untried: bool,
+    /// The seconds that a request needs, if it is from a client that may be part of a flood.
+    work: Option<f32>,
 }
 
 /// The longest waits of the requests for whose sake each cap would be lowered.
@@ -131,11 +148,17 @@ impl Caps {
         self.is_starving
     }
 
-    /// Reports whether a client or URL class may have no further request in flight.
+    /// Reports whether a client or URL class may have no further request in flight. Similar clients
+    /// share their pauses, or a flood could multiply its share by using more addresses.
     pub(super) fn is_reached(&self, key: KeyIndex, loads: &KeyLoads) -> bool {
-        self.by_key.get(&key).is_some_and(|cap| {
-            loads.get(key) >= (cap.in_flight_max as u32).max(1) || cap.excess > 0.0
-        })
+        let Some(cap) = self.by_key.get(&key) else {
+            return false;
+        };
+        let mut similar = self.by_key.iter().filter(|(_, one)| cap.is_similar(one));
+        if cap.is_similar(cap) && similar.clone().count() >= SHARING_CLIENTS_MIN {
+            return similar.any(|(other, theirs)| theirs.is_reached(loads.get(*other)));
+        }
+        cap.is_reached(loads.get(key))
     }
 
     /// Reports whether a client or URL class is holding up others.
@@ -143,7 +166,6 @@ impl Caps {
         self.by_key.get(&key).is_some_and(|cap| cap.is_contested)
     }
 
-    /// Reports whether a pause has yet to take effect, because earlier requests are in flight.
     pub(super) fn is_any_pause_pending(&self, loads: &KeyLoads) -> bool {
         let mut caps = self.by_key.iter();
         caps.any(|(key, cap)| cap.has_pauses() && loads.get(*key) > 1)
@@ -216,6 +238,7 @@ impl Caps {
     pub(super) fn review_causes<'w, H: 'w>(
         &mut self,
         causes: &[KeyIndex],
+        flooder_work: impl Fn(KeyIndex) -> Option<f32>,
         loads: &KeyLoads,
         waiting: impl Iterator<Item = &'w QueueEntry<H>>,
         pressure: BackendPressure,
@@ -236,6 +259,7 @@ impl Caps {
             loads.take_usage(url);
         }
         let waited = self.longest_wait_of_others(waiting, causes, &client, loads);
+        let are_others_lost = Duration::from_micros(waited) > pressure.patience / 2;
         let are_long = held.iter().any(|(_, usage)| usage.long() > 0);
         for (key, IntervalLoad { in_flight, .. }) in held {
             let is_holding = are_long && in_flight > 0;
@@ -249,8 +273,10 @@ impl Caps {
                 // Otherwise it would rise until the windows are too small for the others.
                 cap.lower(in_flight, REVIEW_MICROS, now_micros);
             }
-            if pressure.is_delayed {
+            let is_paused = self.by_key.get(&key).is_some_and(Cap::has_pauses);
+            if pressure.is_delayed || is_paused && are_others_lost {
                 let cap = self.by_key.entry(key).or_insert(Cap::ONE);
+                cap.work = flooder_work(key);
                 cap.back_off(now_micros);
             }
         }
@@ -272,7 +298,7 @@ impl Caps {
             let waited = self.reviewed_micros.saturating_sub(entry.since_micros);
             let has_nothing = loads.get(claim.key()) == 0;
             self.is_starving |= has_nothing && waited >= REVIEW_MICROS;
-            let is_cause = causes.contains(&claim.key()) || causes.contains(&claim.url());
+            let is_cause = causes.iter().any(|cause| claim.has(*cause));
             if (has_nothing || client.may_be_proxy(claim.key())) && !is_cause {
                 longest = longest.max(waited);
             }
@@ -374,10 +400,23 @@ impl Cap {
         rest_micros: 0,
         excess: 0.0,
         is_untried: false,
+        work: None,
     };
 
     fn has_pauses(&self) -> bool {
         self.in_flight_max < 1.0
+    }
+
+    /// Reports whether both have pauses, and are for clients that may be part of the same flood.
+    fn is_similar(&self, other: &Cap) -> bool {
+        let both = self.work.zip(other.work);
+        self.has_pauses()
+            && other.has_pauses()
+            && both.is_some_and(|(own, other)| own.max(other) < SIMILAR_WORK * own.min(other))
+    }
+
+    fn is_reached(&self, in_flight: u32) -> bool {
+        in_flight >= (self.in_flight_max as u32).max(1) || self.excess > 0.0
     }
 
     /// Sets the cap to half of the requests that its key has `held`, unless it has pauses.

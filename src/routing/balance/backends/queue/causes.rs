@@ -16,6 +16,8 @@
 //! | a usual URL needs a major share | up to 23 points are lost beside a batch |
 //! | and gives way to no flood of quick requests | up to 37 points are lost |
 //! | a heavier cause hides no slow URL | a slowdown beside a flood leaves 10 to 50 % |
+//! | a capped URL need be only a little slower | it loses its cap whenever there is a delay |
+//! | new requests outweigh the old | a flood that turns costly leaves 10 % for minutes |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
@@ -24,7 +26,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::caps::BackendPressure;
 use super::claim::{Claim, KeyIndex};
+use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{ClassSet, WORK_MILLIS_MIN};
@@ -39,6 +43,12 @@ const DELAY_MEMORY: Duration = Duration::from_secs(5);
 
 /// A request that has met a delay of this many seconds counts half for the work of its kind.
 const UNCERTAIN_DELAY: f64 = 0.5;
+
+/// Once a second, all earlier requests together count as at most this many without a delay.
+const CERTAINTY_MAX: f64 = 8.0;
+
+/// A URL class is being held back if this many times as many requests wait as get through.
+const HELD_BACK_FACTOR: f64 = 1.5;
 
 /// The causes are enough once they have this share of the weight.
 const ENOUGH_SHARE: f64 = 0.7;
@@ -57,8 +67,18 @@ const WORK_MAX: f64 = 3.0;
 /// A URL class is far slower than another, or than usual, by this factor.
 const SLOW_URL_FACTOR: f64 = 2.0;
 
+/// One that has a cap counts as this many times as slow.
+const CAPPED_URL_MARGIN: f64 = 1.6;
+
+/// The certainty of the work that another node reports.
+const PEER_CERTAINTY: f64 = 0.25;
+
 /// A client is far slower than the other users of a URL class by this factor.
 const SLOW_CLIENT_FACTOR: f64 = 1.6;
+
+/// Other nodes learn of it only from this factor on. A delay can make an honest client look twice
+/// as slow, and the nodes would then confirm each other.
+const REPORTED_CLIENT_FACTOR: f64 = 4.0;
 
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
@@ -69,13 +89,16 @@ const FLOOD_REQUESTS_MIN: f64 = 5.0;
 /// A flood sends this many times as much as gets through.
 const FLOOD_FACTOR: f64 = 3.0;
 
-/// Once others have been held up for this many reviews, requests of this many seconds are suspect
-/// even beside a heavier cause.
+/// Once others have been held up at this many reviews more than not, requests of this many seconds
+/// are suspect even beside a heavier cause.
 const HELD_UP_REVIEWS: u32 = 10;
 const SLOW_WORK: f64 = 0.7;
 
 /// Clients would not wait for ordinary requests that need this share of their patience.
 const HARMFUL_SHARE: f64 = 0.7;
+
+/// Rates are reliable once the counts cover this many seconds.
+const SPAN_MIN: f64 = 10.0;
 
 /// The number of clients that are remembered. One that uses several URL classes counts for each.
 const CLIENTS_MAX: usize = 64;
@@ -92,9 +115,17 @@ pub(crate) struct WorkSample {
     pub(crate) was_behind_backlog: bool,
 }
 
+/// The work of one request of a cause. Each of many nodes sends too few to estimate that alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CauseReport {
+    /// The counter of the client or URL class. All nodes give a client the same, and most URLs.
+    pub counter: u16,
+    pub work: Duration,
+}
+
 /// The recent requests of a group. All times are in seconds, unless their names say otherwise.
 #[derive(Default)]
-pub(super) struct CauseFinder {
+pub(crate) struct CauseFinder {
     urls: BTreeMap<KeyIndex, UrlDemand>,
     /// By URL class and client.
     clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
@@ -104,8 +135,14 @@ pub(super) struct CauseFinder {
     found: BTreeMap<KeyIndex, Suspect>,
     /// True if one of those may be a flood.
     has_harmful_cause: bool,
-    /// The reviews in a row at which others were held up.
+    /// The reviews at which others were held up, minus those at which they were not.
     held_up: u32,
+    /// True if they were at the last one.
+    is_held_up: bool,
+    presence: CausePresence,
+    /// The latest requests of causes, and of other slow ones, since the last review.
+    fresh: BTreeMap<KeyIndex, FreshSample>,
+    report: Option<CauseReport>,
     /// The time that the counts cover, which is less than [`MEMORY`] at first.
     span: f64,
 }
@@ -128,6 +165,12 @@ struct Demand {
     /// hardly moved by the few that have met a sudden delay.
     work_logs: f64,
     certainty: f64,
+}
+
+struct FreshSample {
+    work: f64,
+    /// The usual time of its URL class.
+    least: f64,
 }
 
 /// A client or URL class that may be a cause.
@@ -162,10 +205,11 @@ impl CauseFinder {
 
     pub(super) fn count_waiting(&mut self, claim: &Claim, now_micros: u64) {
         self.age(now_micros);
+        self.presence.note_request(claim, now_micros);
         self.add(claim, |demand| demand.waited += 1.0);
     }
 
-    pub(super) fn record(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
+    pub(crate) fn record(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
         self.age(now_micros);
         let took = sample.took.as_secs_f64();
         // A longer time was probably learned behind a backlog.
@@ -197,6 +241,48 @@ impl CauseFinder {
         };
         let certainty = 1.0 / (1.0 + doubt / UNCERTAIN_DELAY);
         self.add(claim, |demand| *demand = demand.with(work, certainty));
+        // Reports of only its slow requests would make an honest client stay a cause for good.
+        let is_slow = work > SLOW_CLIENT_FACTOR * least;
+        for key in [claim.key(), claim.url()] {
+            if is_slow || self.found.contains_key(&key) {
+                self.fresh.insert(key, FreshSample { work, least });
+            }
+        }
+    }
+
+    /// Returns the work of a cause that the other nodes have not got yet. It is never an estimate,
+    /// with which the nodes would confirm each other.
+    pub(crate) fn take_report(&mut self) -> Option<CauseReport> {
+        self.report.take()
+    }
+
+    /// Counts the work that another node has seen. It adds no request, so a client or URL class
+    /// becomes a cause only by what it sends to this node.
+    pub(crate) fn record_report(&mut self, report: CauseReport) {
+        let Some(key) = KeyIndex::from_bits(report.counter) else {
+            return;
+        };
+        let work = report.work.as_secs_f64();
+        let confirm = |demand: &mut Demand| demand.add_work(work, PEER_CERTAINTY);
+        if !key.is_client() {
+            // If its responses are far quicker here, the class is that of another URL.
+            let is_similar =
+                |url: &&mut UrlDemand| url.latest.is_none_or(|took| work <= SLOW_URL_FACTOR * took);
+            if let Some(url) = self.urls.get_mut(&key).filter(is_similar) {
+                confirm(&mut url.demand);
+                // The start of a flood can look like polls on a node with few other requests.
+                self.polls.forget(key);
+            }
+            return;
+        }
+        let uses = self.clients.iter_mut().filter(|((_, one), _)| *one == key);
+        let most_used = uses.max_by(|one, other| one.1.requests().total_cmp(&other.1.requests()));
+        if let Some(((url, _), own)) = most_used
+            && let Some(url) = self.urls.get_mut(url)
+        {
+            confirm(own);
+            confirm(&mut url.demand);
+        }
     }
 
     /// Returns the causes, slowest first. Classes that may be `polls` are left out if their
@@ -229,10 +315,18 @@ impl CauseFinder {
         let mut causes = Vec::new();
         self.found.clear();
         let mut explained = 0.0;
+        // The share of the remaining suspects that have no cap.
+        let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
+        let mut uncapped: f64 = uncapped.map(|(_, one)| one.weight / total).sum();
         self.has_harmful_cause = false;
         for (key, suspect) in suspects {
-            let margin = if has_cap(key) { HYSTERESIS } else { 0.0 };
             let share = suspect.weight / total;
+            let margin = if has_cap(key) {
+                HYSTERESIS
+            } else {
+                uncapped -= share;
+                0.0
+            };
             let share_min = match suspect.kind {
                 SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
                 _ => SHARE_MIN,
@@ -244,27 +338,84 @@ impl CauseFinder {
             let is_next =
                 suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
             let is_hidden =
-                (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (1.0 - explained);
-            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest) {
+                (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (share + uncapped);
+            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest, has_cap(key)) {
                 causes.push(key);
                 self.found.insert(key, suspect);
                 self.has_harmful_cause |= is_harmful && suspect.requests > FLOOD_REQUESTS_MIN;
             }
             explained += share;
         }
+        self.prepare_report();
         causes
+    }
+
+    /// Returns the seconds that a request of a client needs, if clients are the main causes. Beside
+    /// a flooded URL, they are probably honest.
+    pub(super) fn flooder_work(&self, client: KeyIndex) -> Option<f32> {
+        let weight = |is_client| -> f64 {
+            let causes = self.found.iter();
+            let causes = causes.filter(|(key, _)| key.is_client() == is_client);
+            causes.map(|(_, one)| one.weight).sum()
+        };
+        let cause = self.found.get(&client)?;
+        (client.is_client() && weight(true) > weight(false)).then_some(cause.work as f32)
+    }
+
+    /// Records which causes have requests waiting or in flight.
+    pub(super) fn note_presence(&mut self, is_present: impl Fn(KeyIndex) -> bool, now_micros: u64) {
+        let workers = |one: &Suspect| one.requests / self.span * one.work.min(WORK_MAX);
+        let causes = self.found.iter().map(|(key, one)| (*key, workers(one)));
+        let loads = causes.collect();
+        if self.span > SPAN_MIN {
+            self.presence.note_loads(&loads);
+        }
+        self.presence.review(&loads, is_present, now_micros);
+    }
+
+    /// Reports whether what has caused the overload no longer sends requests, and nothing else
+    /// holds up others.
+    pub(super) fn have_gone(&self) -> bool {
+        let is_unusual = |key| {
+            let cause = self.found.get(&key);
+            cause.is_some_and(|one| {
+                one.kind != SuspectKind::UsualUrl && one.requests > FLOOD_REQUESTS_MIN
+            })
+        };
+        self.presence.have_causes_gone(is_unusual) && !self.is_held_up
     }
 
     /// Records whether others are held up. If they are although the windows are small, and no cause
     /// explains that, the polls may be work.
-    pub(super) fn review(&mut self, is_held_up: bool, has_small_windows: bool) {
-        self.held_up = if is_held_up {
-            self.held_up.saturating_add(1)
+    pub(super) fn review(&mut self, is_held_up: bool, pressure: BackendPressure) {
+        self.is_held_up = is_held_up;
+        self.held_up = if is_held_up || pressure.is_delayed && pressure.has_small_windows {
+            (self.held_up + 1).min(HELD_UP_REVIEWS * 3 / 2)
         } else {
-            0
+            self.held_up.saturating_sub(1)
         };
         self.polls
-            .review(is_held_up && has_small_windows && !self.has_harmful_cause);
+            .review(is_held_up && pressure.has_small_windows && !self.has_harmful_cause);
+    }
+
+    /// Forgets the causes, but not the work of the clients and URL classes.
+    pub(super) fn end_overload(&mut self) {
+        self.found.clear();
+        self.held_up = 0;
+        self.is_held_up = false;
+        self.presence = CausePresence::default();
+        self.fresh.clear();
+        self.report = None;
+    }
+
+    /// Reports whether a request is from a cause that has no ordinary traffic, which would go on
+    /// after the overload.
+    pub(super) fn is_from_intruder(&self, claim: &Claim) -> bool {
+        self.found.iter().any(|(key, cause)| {
+            claim.has(*key)
+                && (key.is_client() || cause.kind == SuspectKind::NewUrl)
+                && cause.requests > FLOOD_REQUESTS_MIN
+        })
     }
 
     /// Reports whether a request is from a cause that sends far more than gets through.
@@ -274,6 +425,24 @@ impl CauseFinder {
             .into_iter()
             .flatten()
             .any(|cause| cause.requests > FLOOD_FACTOR * cause.ended)
+    }
+
+    /// Chooses a fresh sample of a cause that has become slow. Clients go first.
+    fn prepare_report(&mut self) {
+        let fresh = std::mem::take(&mut self.fresh);
+        let is_clear = |key: &KeyIndex, sample: &FreshSample| {
+            self.found.get(key).is_some_and(|cause| match cause.kind {
+                SuspectKind::SlowClient => cause.work > REPORTED_CLIENT_FACTOR * sample.least,
+                SuspectKind::NewUrl | SuspectKind::SlowedUrl => true,
+                SuspectKind::BusyClient | SuspectKind::UsualUrl => false,
+            })
+        };
+        if let Some((key, sample)) = fresh.iter().find(|(key, sample)| is_clear(key, sample)) {
+            self.report = Some(CauseReport {
+                counter: key.to_bits(),
+                work: Duration::from_secs_f64(sample.work),
+            });
+        }
     }
 
     /// Reports whether the requests of a class take as long as polls, even without a backlog.
@@ -358,6 +527,38 @@ impl CauseFinder {
         add(self.clients.entry((claim.url(), claim.key())).or_default());
     }
 
+    /// Makes the work follow the latest requests, however many came before. Otherwise a flood could
+    /// hide costly requests behind earlier cheap ones. Others do not displace a slow client.
+    fn limit_certainty(&mut self) {
+        for (key, UrlDemand { demand: all, .. }) in &mut self.urls {
+            let mean = all.work();
+            let is_slow = |own: &Demand| {
+                let times = own.work().zip(mean);
+                times.is_some_and(|(own, mean)| own > SLOW_CLIENT_FACTOR * mean)
+            };
+            let users = self.clients.range_mut((*key, KeyIndex::FIRST)..);
+            let users = users.take_while(|((url, _), _)| url == key);
+            let (slow, ordinary): (Vec<_>, Vec<_>) =
+                users.map(|(_, own)| own).partition(|own| is_slow(own));
+            *all = slow.iter().fold(*all, |rest, own| rest.without(**own));
+            // The ordinary pages keep their history, without which a delay would blur their work.
+            let is_held_back = all.waited > HELD_BACK_FACTOR * all.ended;
+            let kept = if is_held_back {
+                all.kept_certainty()
+            } else {
+                1.0
+            };
+            all.scale_certainty(kept);
+            ordinary
+                .into_iter()
+                .for_each(|own| own.scale_certainty(kept));
+            for own in slow {
+                own.scale_certainty(own.kept_certainty());
+                all.merge(*own);
+            }
+        }
+    }
+
     /// Lets time pass, and once a second forgets all but the heaviest clients.
     fn age(&mut self, now_micros: u64) {
         let seconds = now_micros.abs_diff(self.aged_micros) as f64 / 1e6;
@@ -374,6 +575,7 @@ impl CauseFinder {
         };
         self.polls.suspend(now_micros);
         self.clients.retain(|_, demand| demand.fade(kept));
+        self.limit_certainty();
         if self.clients.len() <= CLIENTS_MAX {
             return;
         }
@@ -452,17 +654,21 @@ impl Suspect {
     }
 
     /// Reports whether a cap would be of use to the `quickest` requests, which cannot get one. A
-    /// URL class must be far slower than those. If it has not changed, it does not give way to a
-    /// flood of them.
-    fn can_make_room_for(self, quickest: &[Suspect]) -> bool {
+    /// URL class must be far slower than those. If it has not changed, it does not
+    /// give way to a flood of them.
+    fn can_make_room_for(self, quickest: &[Suspect], has_cap: bool) -> bool {
+        // A delay blurs the estimates, so one that has a cap keeps it by a wide margin.
+        let margin = if has_cap { CAPPED_URL_MARGIN } else { 1.0 };
         let quicker = quickest
             .iter()
-            .filter(|other| SLOW_URL_FACTOR * other.work < self.work);
+            .filter(|other| SLOW_URL_FACTOR * other.work < margin * self.work);
         let largest_load = quicker.map(|other| other.load).reduce(f64::max);
         match self.kind {
             SuspectKind::SlowClient | SuspectKind::BusyClient => true,
             SuspectKind::NewUrl | SuspectKind::SlowedUrl => largest_load.is_some(),
-            SuspectKind::UsualUrl => largest_load.is_some_and(|load| load <= 2.0 * self.load),
+            SuspectKind::UsualUrl => {
+                largest_load.is_some_and(|load| load <= 2.0 * margin * self.load)
+            }
         }
     }
 }
@@ -483,13 +689,15 @@ impl Demand {
     }
 
     /// Adds a request that has ended.
-    fn with(self, work: f64, certainty: f64) -> Demand {
-        Demand {
-            ended: self.ended + 1.0,
-            work_logs: self.work_logs + certainty * work.max(0.001).ln(),
-            certainty: self.certainty + certainty,
-            ..self
-        }
+    fn with(mut self, work: f64, certainty: f64) -> Demand {
+        self.ended += 1.0;
+        self.add_work(work, certainty);
+        self
+    }
+
+    fn add_work(&mut self, work: f64, certainty: f64) {
+        self.work_logs += certainty * work.max(0.001).ln();
+        self.certainty += certainty;
     }
 
     fn without(self, part: Demand) -> Demand {
@@ -501,154 +709,31 @@ impl Demand {
         }
     }
 
+    fn merge(&mut self, part: Demand) {
+        self.waited += part.waited;
+        self.ended += part.ended;
+        self.work_logs += part.work_logs;
+        self.certainty += part.certainty;
+    }
+
+    /// Returns the share of its certainty that is within [`CERTAINTY_MAX`].
+    fn kept_certainty(self) -> f64 {
+        CERTAINTY_MAX / self.certainty.max(CERTAINTY_MAX)
+    }
+
+    fn scale_certainty(&mut self, kept: f64) {
+        self.work_logs *= kept;
+        self.certainty *= kept;
+    }
+
     /// Returns false once almost nothing is left.
     fn fade(&mut self, kept: f64) -> bool {
         self.waited *= kept;
         self.ended *= kept;
-        self.work_logs *= kept;
-        self.certainty *= kept;
+        self.scale_certainty(kept);
         self.requests() > 0.1
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use weir_config::Priority;
-
-    use super::*;
-    use crate::backends::judgement::UrlClass;
-
-    const FILES: u64 = 0;
-    const PAGES: u64 = 1;
-    const SEARCH: u64 = 2;
-    const POLLS: u64 = 3;
-    const MILLIS: [u64; 4] = [20, 200, 1000, 4000];
-
-    /// The requests of each second.
-    #[derive(Clone, Copy)]
-    struct Traffic {
-        url: u64,
-        /// `None` if each comes from another client.
-        client: Option<u64>,
-        count: u64,
-        millis: u64,
-    }
-
-    fn usual(url: u64, count: u64) -> Traffic {
-        Traffic {
-            url,
-            client: None,
-            count,
-            millis: MILLIS[url as usize],
-        }
-    }
-
-    fn url(url: u64) -> KeyIndex {
-        UrlClass::from(url).into()
-    }
-
-    fn claim(client: u64, url: u64) -> Claim {
-        Claim::from_hash(client, Priority::Normal).with_class(url.into())
-    }
-
-    /// Returns the causes after 20 seconds of a site with `more` traffic, in which every request
-    /// has waited for `delay` milliseconds.
-    fn find(causes: &mut CauseFinder, more: &[Traffic], delay: u64) -> Vec<KeyIndex> {
-        let mut others = 100..;
-        for second in 100..120 {
-            for kind in [usual(FILES, 10), usual(PAGES, 5)].iter().chain(more) {
-                for other in others.by_ref().take(kind.count as usize) {
-                    let sample = WorkSample {
-                        took: Duration::from_millis(kind.millis + delay),
-                        usual: Some(Duration::from_millis(MILLIS[kind.url as usize])),
-                        has_response: true,
-                        was_behind_backlog: false,
-                    };
-                    let client = kind.client.unwrap_or(100 + other % 3900);
-                    causes.record(&claim(client, kind.url), sample, second * 1_000_000);
-                }
-            }
-        }
-        causes.find(
-            ClassSet::default(),
-            Duration::from_secs(4),
-            |_| false,
-            120_000_000,
-        )
-    }
-
-    #[test]
-    fn causes_are_the_slowest_clients_or_urls_with_most_of_the_weight() {
-        let from = |client, traffic| Traffic {
-            client: Some(client),
-            ..traffic
-        };
-        let costly = Traffic {
-            millis: 4000,
-            ..usual(PAGES, 1)
-        };
-        let key = |client| claim(client, PAGES).key();
-        let cases: [(&str, &[Traffic], &[KeyIndex]); 6] = [
-            (
-                "one client on the URL of the pages",
-                &[from(7, costly)],
-                &[key(7)],
-            ),
-            (
-                "one that only sends many",
-                &[from(7, usual(PAGES, 50))],
-                &[key(7)],
-            ),
-            (
-                "many clients on a slow URL",
-                &[usual(SEARCH, 10)],
-                &[url(SEARCH)],
-            ),
-            (
-                "beside the users behind one address",
-                &[usual(SEARCH, 10), from(7, usual(PAGES, 10))],
-                &[url(SEARCH)],
-            ),
-            (
-                "all through a proxy",
-                &[
-                    from(7, usual(SEARCH, 10)),
-                    usual(SEARCH, 1),
-                    from(7, usual(FILES, 10)),
-                ],
-                &[url(SEARCH)],
-            ),
-            (
-                "a flood of the quickest URL",
-                &[usual(SEARCH, 1), usual(FILES, 100)],
-                &[],
-            ),
-        ];
-        for (name, traffic, expected) in cases {
-            for delay in [0, 500] {
-                let found = find(&mut CauseFinder::default(), traffic, delay);
-                assert_eq!(found, expected, "{name}, {delay} ms");
-            }
-        }
-    }
-
-    #[test]
-    fn polls_are_no_cause_if_there_were_as_many_before() {
-        for (before, expected) in [(10, SEARCH), (1, POLLS)] {
-            let mut causes = CauseFinder::default();
-            for number in 0..80 * before {
-                let (took, now) = (Duration::from_secs(4), number * 1_000_000 / before);
-                causes.usual_polls().record(url(POLLS), took, now);
-            }
-            let found = find(&mut causes, &[usual(POLLS, 10), usual(SEARCH, 10)], 0);
-            assert_eq!(found, [url(expected)], "{before} a second");
-        }
-    }
-
-    #[test]
-    fn only_the_heaviest_clients_are_remembered() {
-        let mut causes = CauseFinder::default();
-        find(&mut causes, &[usual(SEARCH, 200)], 0);
-        assert_eq!(causes.clients.len(), CLIENTS_MAX);
-    }
-}
+mod tests;

@@ -126,6 +126,11 @@ impl Claim {
         self
     }
 
+    /// Reports whether this is the counter of its key or of its URL class.
+    pub(super) fn has(&self, counter: KeyIndex) -> bool {
+        counter == self.key() || counter == self.url
+    }
+
     pub(crate) fn url(&self) -> KeyIndex {
         self.url
     }
@@ -175,6 +180,14 @@ impl From<UrlClass> for KeyIndex {
 
 impl KeyIndex {
     pub(super) const FIRST: KeyIndex = KeyIndex(0);
+
+    pub(super) fn from_bits(bits: u16) -> Option<KeyIndex> {
+        (bits < NO_URL.0).then_some(KeyIndex(bits))
+    }
+
+    pub(super) fn to_bits(self) -> u16 {
+        self.0
+    }
 
     pub(super) fn clients() -> impl Iterator<Item = KeyIndex> {
         (0..KEYS as u16).map(KeyIndex)

@@ -6,6 +6,7 @@ pub mod claim;
 mod fair_order;
 pub(super) mod loads;
 mod losses;
+mod presence;
 pub mod scheduler;
 mod upkeep;
 mod usual_polls;

@@ -25,8 +25,8 @@ use std::time::Duration;
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
-use super::caps::{BackendPressure, Caps, Scarcity};
-use super::causes::{CauseFinder, WorkSample};
+use super::caps::{BackendPressure, Caps, Restraint, Scarcity};
+use super::causes::CauseFinder;
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
@@ -427,6 +427,7 @@ impl<H> QueueScheduler<H> {
 
     /// Adjusts the caps, or removes them if there is no `scarcity`.
     pub(crate) fn review_caps(&mut self, scarcity: Option<Scarcity>, now_micros: u64) {
+        self.causes.end_overload();
         match scarcity {
             Some(scarcity) => {
                 let waiting = fronts(&self.subqueues);
@@ -449,10 +450,14 @@ impl<H> QueueScheduler<H> {
                 .causes
                 .find(polls, pressure.patience, has_cap, now_micros);
             let waiting = fronts(&self.subqueues);
+            let work = |key| self.causes.flooder_work(key);
             let is_held_up =
                 self.caps
-                    .review_causes(&causes, &self.loads, waiting, pressure, now_micros);
-            self.causes.review(is_held_up, pressure.has_small_windows);
+                    .review_causes(&causes, work, &self.loads, waiting, pressure, now_micros);
+            let is_waiting = |key| fronts(&self.subqueues).any(|one| one.claim.has(key));
+            let is_present = |key| self.loads.get(key) > 0 || is_waiting(key);
+            self.causes.note_presence(is_present, now_micros);
+            self.causes.review(is_held_up, pressure);
         }
     }
 
@@ -462,8 +467,8 @@ impl<H> QueueScheduler<H> {
             .record(class.into(), took, now_micros);
     }
 
-    pub(crate) fn record_work(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
-        self.causes.record(claim, sample, now_micros);
+    pub(crate) fn causes(&mut self) -> &mut CauseFinder {
+        &mut self.causes
     }
 
     pub(crate) fn is_starving(&self) -> bool {
@@ -474,16 +479,16 @@ impl<H> QueueScheduler<H> {
         !self.caps.is_empty()
     }
 
-    pub(crate) fn holds_back_flood(&self) -> bool {
-        fronts(&self.subqueues).any(|entry| self.causes.is_from_flood(&entry.claim))
-    }
-
-    pub(crate) fn has_pending_pause(&self) -> bool {
-        self.caps.is_any_pause_pending(&self.loads)
-    }
-
-    pub(crate) fn has_contested_cap(&self) -> bool {
-        self.caps.is_any_contested()
+    pub(crate) fn restraint(&self) -> Option<Restraint> {
+        // The windows are enough against a flood whose requests soon leave the queue.
+        let is_uncapped = !self.has_caps()
+            && fronts(&self.subqueues).any(|one| self.causes.is_from_intruder(&one.claim));
+        let is_held_back = self.has_caps() || is_uncapped;
+        (is_held_back && !self.causes.have_gone()).then(|| Restraint {
+            is_contested: is_uncapped || self.caps.is_any_contested(),
+            has_pending_pause: self.caps.is_any_pause_pending(&self.loads),
+            has_flood: fronts(&self.subqueues).any(|one| self.causes.is_from_flood(&one.claim)),
+        })
     }
 
     pub(crate) fn is_capped(&self, claim: &Claim) -> bool {

@@ -130,7 +130,7 @@ impl ContendedGroup {
         if let Some(pressure) = pressure.filter(|_| !has_fixed_limit) {
             // Even with an empty queue, because the cause of a delay may never wait at this node.
             self.queue.review_causes(pressure, self.polls, now_micros);
-        } else if self.is_limiting || self.queue.is_contended() {
+        } else if was_limiting || self.is_limiting || self.queue.is_contended() {
             // The caps of the adaptive limit begin with its proof, and end with it.
             let is_adaptive = was_limiting || !self.limit.limited_classes().is_empty();
             let scarcity = (has_fixed_limit || !is_adaptive).then_some(self.scarcity);

@@ -30,8 +30,8 @@ use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::limit::LimitReached;
-use crate::backends::queue::caps::{BackendPressure, Scarcity};
-use crate::backends::queue::causes::WorkSample;
+use crate::backends::queue::caps::{BackendPressure, Restraint, Scarcity};
+use crate::backends::queue::causes::{CauseReport, WorkSample};
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
 use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
@@ -169,19 +169,9 @@ impl WaitQueue {
         self.has_caps() && self.lock().locks_out_others(claim)
     }
 
-    /// Returns whether any client or URL class is holding up others.
-    pub(crate) fn has_contested_cap(&self) -> bool {
-        self.has_caps() && self.lock().has_contested_cap()
-    }
-
-    /// Returns whether a client or URL class with pauses still has several requests in flight.
-    pub(crate) fn has_pending_pause(&self) -> bool {
-        self.has_caps() && self.lock().has_pending_pause()
-    }
-
-    /// Returns whether requests of a flood are waiting under the adaptive limit.
-    pub(crate) fn holds_back_flood(&self) -> bool {
-        self.has_caps() && self.lock().holds_back_flood()
+    /// Returns how the causes of an overload are held back, unless they are not or have gone.
+    pub(crate) fn restraint(&self) -> Option<Restraint> {
+        (self.has_caps() || !self.is_empty()).then(|| self.lock().restraint())?
     }
 
     /// Returns whether clients with nothing in flight are held up.
@@ -216,7 +206,15 @@ impl WaitQueue {
 
     /// Records how long a request under the adaptive limit has taken.
     pub(crate) fn record_work(&self, claim: &Claim, sample: WorkSample, now_micros: u64) {
-        self.lock().record_work(claim, sample, now_micros);
+        self.lock().causes().record(claim, sample, now_micros);
+    }
+
+    pub(crate) fn take_cause_report(&self) -> Option<CauseReport> {
+        self.lock().causes().take_report()
+    }
+
+    pub(crate) fn record_cause_report(&self, report: CauseReport) {
+        self.lock().causes().record_report(report);
     }
 
     /// Returns whether new requests must wait, because others wait in this subqueue.
