@@ -156,7 +156,8 @@ fn export_names_the_source_it_cannot_read() {
     let missing = folder.path().join("none.redb");
     assert!(said(&["export", "--store", missing.to_str().unwrap()]).contains("none.redb"));
     assert!(!missing.exists(), "export must not create a store");
-    let closed = crate::support::closed_port().address().to_string();
+    let port = crate::support::closed_port();
+    let closed = port.address().to_string();
     assert!(said(&["export", "--admin", &closed]).contains(&closed));
     let upstream = Upstream::named("x");
     let proxy = changed(Settings::http_to(&[&upstream]));

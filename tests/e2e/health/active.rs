@@ -199,10 +199,11 @@ fn reload_keeps_the_health_status_until_the_check_is_removed() {
 #[test]
 fn backend_is_checked_by_default_and_at_once_whatever_the_interval() {
     let upstream = Upstream::named("one");
+    let closed = closed_port();
     let proxy = Settings::http_to(&[])
         .group_with("check", "{}")
         .member(&upstream, "id = \"there\"")
-        .member(&closed_port(), "id = \"gone\"")
+        .member(&closed, "id = \"gone\"")
         .start();
     becomes(&proxy, "gone", "down");
     becomes(&proxy, "there", "up");

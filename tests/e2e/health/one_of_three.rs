@@ -74,10 +74,8 @@ fn healthy_one_of_three_serves_all_requests_when_heartbeats_of_two_are_missing()
 #[ignore = "takes a while"]
 fn healthy_one_of_three_serves_all_requests_when_two_refuse_connections() {
     let healthy = Upstream::named("healthy");
-    let proxy = settings(&healthy)
-        .member(&closed_port(), B1)
-        .member(&closed_port(), B2)
-        .start();
+    let (one, two) = (closed_port(), closed_port());
+    let proxy = settings(&healthy).member(&one, B1).member(&two, B2).start();
     healthy_one_serves_all(&proxy);
 }
 

@@ -245,7 +245,8 @@ fn budget_floor_allows_retries_in_a_quiet_group() {
 
 #[test]
 fn refused_connection_without_another_backend_is_not_counted_as_a_retry() {
-    let proxy = Settings::http_to(&[&closed_port()])
+    let closed = closed_port();
+    let proxy = Settings::http_to(&[&closed])
         .without_queue()
         .ejecting_nobody()
         .start();

@@ -41,7 +41,8 @@ fn error_page_comes_from_a_file() {
     std::fs::write(&page, "<h1>Back soon</h1>\n").unwrap();
     let text = format!("${{file:{}}}", page.display());
     let pages = format!("[{{ status = [502, 503], body = {text:?} }}]");
-    let proxy = Settings::http_to(&[&closed_port()])
+    let closed = closed_port();
+    let proxy = Settings::http_to(&[&closed])
         .without_queue()
         .with("error_page", &pages)
         .start();
