@@ -123,8 +123,8 @@ pub struct LimitMessage {
     /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
     /// the latest response was late, or 0 if none was.
     pub micros: u32,
-    /// The counter of a client or URL class that causes the overload, and the work of one of its
-    /// requests. That travels in steps of 10 ms, up to about 40 seconds.
+    /// The counter of a client that has sent a costly request, and the least work of that
+    /// request. That travels in steps of 10 ms, up to about 40 seconds.
     pub cause: Option<(u16, Duration)>,
 }
 

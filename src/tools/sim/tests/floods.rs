@@ -105,6 +105,26 @@ fn quiet_nodes_contain_a_flood_from_five_addresses_and_end_the_limit_after_it() 
     }
 }
 
+/// The nodes took the delay for slower backends, and released the flood.
+#[test]
+#[ignore = "takes a while"]
+fn ten_nodes_contain_a_client_that_turns_from_cheap_requests_to_costly_ones() {
+    let site = FloodedSite {
+        nodes: 10,
+        backends: 1,
+        workers: 8,
+        ..BUSY
+    };
+    let source = "url = 5, proxied = true, patience = '30s'";
+    let flood = format!(
+        "{source}, rate = 60, lasts = '90s', {} }},\n\
+             {{ name = 'costly', at = '150s', measured = false, {source}, rate = 4, {}",
+        work(150),
+        work(4000),
+    );
+    assert_served(&site.run(&flood, 180..280, ""), 0.8);
+}
+
 #[test]
 #[ignore = "takes a while"]
 fn limit_lasts_while_the_smaller_of_two_floods_goes_on() {

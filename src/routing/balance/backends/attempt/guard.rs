@@ -236,7 +236,7 @@ impl AttemptGuard {
         });
         let work = AbandonedWork {
             in_flight,
-            slot,
+            slot: slot.map(|slot| slot.abandoned(sent_micros)),
             measurement,
             permits: [self.permits.request.take(), attempts.permit.take()],
             sent_micros,

@@ -189,15 +189,18 @@ impl ActiveLimit {
     }
 
     /// Returns what a request that has ended shows about its work.
-    pub(super) fn work_sample(
-        &self,
+    pub(super) fn take_work_sample(
+        &mut self,
         request: SentRequest,
         took: Option<Duration>,
         now: Duration,
     ) -> WorkSample {
         let times = self.classes[request.class];
+        let window = self.windows.get_mut(&request.backend);
+        let overtaken = window.map(|window| window.take_overtaken_time(request.number, now));
         WorkSample {
             took: took.unwrap_or(now.saturating_sub(request.sent)),
+            overtaken: overtaken.unwrap_or_default(),
             usual: if self.is_resumed() {
                 times.base()
             } else {
@@ -435,6 +438,8 @@ impl ActiveLimit {
         }
         self.proof.end_check(request, now);
         self.classes.record_response(request, took, is_prompt, now);
+        let is_tolerable = self.is_tolerable(request.class, took);
+        self.classes[request.class].record_tolerance(took, is_tolerable, now);
         self.adjust(request, took, now);
     }
 
@@ -600,14 +605,21 @@ impl ActiveLimit {
         let is_lasting = self.classes.late().contains(class)
             && self.quick_time(class).is_some()
             && self.classes[class].queued_for(now) >= LASTING_DELAY;
-        self.blames_other_nodes(class, now)
+        let has_slow_check = self.proof.slow_checks(now).any(|slow| slow == class);
+        self.blames_other_nodes(class, !has_slow_check, now)
             && !self.classes.has_slowed_alone(class, now)
-            && (is_lasting || self.proof.slow_checks(now).any(|slow| slow == class))
+            && (is_lasting || has_slow_check)
+    }
+
+    fn is_tolerable(&self, class: UrlClass, took: Duration) -> bool {
+        self.quick_time(class).is_none_or(|time| took < time)
     }
 
     /// Reports whether a delay of a class that has met no queue here is put down to other nodes.
-    fn blames_other_nodes(&self, class: UrlClass, now: Duration) -> bool {
-        self.is_shared() && self.is_proved() && self.classes[class].may_have_foreign_queue(now)
+    fn blames_other_nodes(&self, class: UrlClass, is_tolerable: bool, now: Duration) -> bool {
+        self.is_shared()
+            && self.is_proved()
+            && self.classes[class].may_have_foreign_queue(is_tolerable, now)
     }
 
     fn has_response(&self) -> bool {
@@ -630,7 +642,7 @@ impl ActiveLimit {
     fn is_refuted(&self, now: Duration) -> bool {
         let checks = || {
             let slow = self.proof.slow_checks(now);
-            slow.filter(|class| !self.blames_other_nodes(*class, now))
+            slow.filter(|class| !self.blames_other_nodes(*class, false, now))
         };
         if checks().count() < VERDICT_LENGTH || now < self.flood_end {
             return false;
@@ -653,11 +665,12 @@ impl ActiveLimit {
     fn adjust(&mut self, request: SentRequest, took: Duration, now: Duration) {
         let is_proved = self.is_proved();
         let is_delayed = self.is_delayed(now);
-        let may_be_foreign = self.blames_other_nodes(request.class, now);
+        let is_tolerable = self.is_tolerable(request.class, took);
+        let may_be_foreign = self.blames_other_nodes(request.class, is_tolerable, now);
         let Some(window) = self.windows.get_mut(&request.backend) else {
             return;
         };
-        let Some(acknowledgement) = window.acknowledge(request.number) else {
+        let Some(acknowledgement) = window.acknowledge(request.number, now) else {
             return;
         };
         // The backends are slower only if no smaller window could make responses quicker.

@@ -44,9 +44,11 @@ pub(super) struct ClassTimes {
     responded: Duration,
     /// When a response last took about the usual time.
     undelayed: Duration,
-    /// The responses since one took about the usual time, and about the base time.
+    /// The responses since one took about the usual time, about the base time, and no longer than
+    /// clients tolerate.
     delay: OngoingDelay,
     above_base: OngoingDelay,
+    intolerable: OngoingDelay,
     /// The time of the response that counts as the quickest, and when it arrived.
     best: Option<(Duration, Duration)>,
 }
@@ -72,6 +74,7 @@ impl ClassTimes {
             undelayed: Duration::ZERO,
             delay: OngoingDelay::new(now),
             above_base: OngoingDelay::new(now),
+            intolerable: OngoingDelay::new(now),
             best: None,
         }
     }
@@ -117,6 +120,15 @@ impl ClassTimes {
             self.restart_delay(now);
         } else {
             self.delay.add(took);
+        }
+    }
+
+    /// Records whether clients tolerate the time that a response has taken.
+    pub(super) fn record_tolerance(&mut self, took: Duration, is_tolerable: bool, now: Duration) {
+        if is_tolerable {
+            self.intolerable = OngoingDelay::new(now);
+        } else {
+            self.intolerable.add(took);
         }
     }
 
@@ -187,14 +199,17 @@ impl ClassTimes {
 
     /// Counts the late response of a similar class for its own delay, if it has one.
     pub(super) fn confirm_delay(&mut self) {
-        if self.delay.responses > 0 {
-            self.delay.add(Duration::ZERO);
+        for delay in [&mut self.delay, &mut self.intolerable] {
+            if delay.responses > 0 {
+                delay.add(Duration::ZERO);
+            }
         }
     }
 
     /// Counts the length of a delay from now on.
     pub(super) fn restart_delay(&mut self, now: Duration) {
         self.delay = OngoingDelay::new(now);
+        self.intolerable = self.delay;
     }
 
     /// Records that another node has had an undelayed response, so the backends are not slower.
@@ -213,9 +228,15 @@ impl ClassTimes {
         now >= self.delay.began + STANDING_DELAY
     }
 
-    /// Reports whether the delay is still recent enough to be the queue of other nodes.
-    pub(super) fn may_have_foreign_queue(self, now: Duration) -> bool {
-        !self.delay.has_outlasted_queue(now)
+    /// Reports whether a delay is still recent enough to be the queue of other nodes. One that is
+    /// not tolerable counts from its own start, even if a smaller one has lasted for long.
+    pub(super) fn may_have_foreign_queue(self, is_tolerable: bool, now: Duration) -> bool {
+        let delay = if is_tolerable {
+            self.delay
+        } else {
+            self.intolerable
+        };
+        !delay.has_outlasted_queue(now)
     }
 }
 

@@ -263,7 +263,10 @@ impl Detector {
     /// Returns the evidence that `class` waits in the queue that another node has found.
     pub(super) fn confirm(&self, need: LimitNeed, class: UrlClass) -> Option<Evidence> {
         let streak = self.streaks.get(&class)?;
-        (streak.is_unusual() || streak.is_long()).then(|| Evidence {
+        // A quiet node may not have learned which classes are reliable, and uses each only rarely.
+        let telling = self.streaks.values().filter(|one| one.may_show_queue());
+        let late: usize = telling.map(|one| one.length).sum();
+        (streak.may_show_queue() && late > 1 || streak.is_long()).then(|| Evidence {
             class,
             usual: streak.usual,
             delay: streak.delay.max(need.patience),
@@ -401,6 +404,11 @@ impl Streak {
     /// Reports whether it is more than chance: a reliable class was late twice in a row.
     fn is_unusual(&self) -> bool {
         self.was_reliable && self.length > 1
+    }
+
+    /// Reports whether its class is reliable, or usually too quick for a long poll.
+    fn may_show_queue(&self) -> bool {
+        self.was_reliable || self.usual.as_millis() < POLL_MILLIS_MIN.into()
     }
 
     /// Returns the time in which a block of its requests is expected. Long polls are always late,

@@ -113,6 +113,8 @@ pub(super) struct LimitSlot {
     /// `None` once it was returned.
     request: Option<SentRequest>,
     claim: Claim,
+    /// When the backend got the whole request, if its client has left since.
+    uploaded_micros: Option<u64>,
 }
 
 /// An abandoned request whose response will show how long the queue of its backend is.
@@ -334,6 +336,7 @@ impl AutoLimit {
             request: Some(active.send(backend, class, now)?),
             limit: Arc::clone(self),
             claim,
+            uploaded_micros: None,
         })
     }
 
@@ -533,6 +536,12 @@ impl LimitSlot {
             .is_some_and(|request| request.backend == backend)
     }
 
+    /// Records that the client has left, and that the backend got its request at this time.
+    pub(super) fn abandoned(mut self, uploaded_micros: u64) -> LimitSlot {
+        self.uploaded_micros = Some(uploaded_micros);
+        self
+    }
+
     /// Records the head of a response that has needed a worker, and returns the slot.
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
         self.end(Some(Duration::from_micros(micros)), now_micros);
@@ -545,9 +554,13 @@ impl LimitSlot {
         let ended = self
             .limit
             .change(now_micros, |state| state.end_request(request, took));
-        let Some(SlotEnd { room, work }) = ended else {
+        let Some(SlotEnd { room, mut work }) = ended else {
             return;
         };
+        // Time that a slow upload or a failed connection has taken is no work.
+        let since_upload = |time| Duration::from_micros(now_micros.saturating_sub(time));
+        let awaited = took.or(self.uploaded_micros.map(since_upload));
+        work.overtaken = work.overtaken.min(awaited.unwrap_or_default());
         let queue = &self.limit.queue;
         // A cache hit has needed no worker.
         if work.has_response || work.took > LATE_MIN {

@@ -35,7 +35,10 @@
 //! | abandoned requests are awaited early (on one node too) | 4 of 12 of the hardest runs fail |
 //! | nodes leave a drain together | 12 of 30 of the hardest runs fail instead of 7 |
 //! | they share the work of causes | 7 points fewer in those runs |
-//! | similar clients share their pauses | five addresses leave 51 % instead of 85 |
+//! | similar clients share their pauses | five addresses leave 51 % instead of 71 |
+//! | a cause is stopped during a delay | its requests keep the delay until it counts as normal |
+//! | a long delay counts from its own start | one that follows a short delay refutes the limit |
+//! | nodes join without a history | quiet ones keep the backends full for minutes |
 //! | a refutation spreads | the nodes restart each other: 40 to 60 % for minutes |
 //!
 //! Rejected: blaming other nodes before the proof, which held requests back for longer when a

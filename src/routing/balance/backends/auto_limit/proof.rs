@@ -9,6 +9,9 @@ use crate::backends::judgement::UrlClass;
 /// refute it.
 pub(super) const VERDICT_LENGTH: usize = 3;
 
+/// Only this many checks are kept, because a delay can make all of them slow for minutes.
+const CHECKS_MAX: usize = 256;
+
 #[derive(Default)]
 pub(super) struct Proof {
     /// The requests that have met no queue since the last quick response, with the time from which
@@ -18,14 +21,16 @@ pub(super) struct Proof {
     quick: usize,
     /// When the request was sent that has made these enough.
     sent: Option<Duration>,
-    /// The time of the first response, or of the latest that has shown a shrinking backlog.
+    /// The time of the first long response, or of the latest that has shown a shrinking backlog.
     least: Option<Duration>,
 }
 
 impl Proof {
     /// Watches a request that has met no queue. It is slow unless it ends by the `deadline`.
     pub(super) fn add_check(&mut self, request: SentRequest, deadline: Duration) {
-        self.checks.push((request, deadline));
+        if self.checks.len() < CHECKS_MAX {
+            self.checks.push((request, deadline));
+        }
     }
 
     /// Forgets a check, unless it is already slow.

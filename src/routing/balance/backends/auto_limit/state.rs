@@ -283,7 +283,7 @@ impl LimitState {
             Some(took) => active.record_response(request, took, self.now),
             None => active.withdraw(request, self.now),
         }
-        let work = active.work_sample(request, took, self.now);
+        let work = active.take_work_sample(request, took, self.now);
         if took.is_none() || !active.release_if_slower(request.backend, self.now) {
             let room = Some(active.room(request.backend, self.now));
             return Some(SlotEnd { room, work });

@@ -300,6 +300,51 @@ fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_ne
 }
 
 #[test]
+fn node_without_a_history_joins_a_drain_unless_only_polls_are_late() {
+    let need = begin(LimitPhase::Draining, None).need(Duration::ZERO);
+    for (usual, joins) in [(USUAL, true), (millis(5000), false)] {
+        let mut detector = Detector::default();
+        for class in [reports(), page()] {
+            let late = ResponseWait {
+                class,
+                usual: Some(usual),
+                is_reliable: false,
+                ..response(1, 5 * usual)
+            };
+            detector.record(&late, Duration::ZERO);
+        }
+        assert_eq!(detector.confirm(need.unwrap(), page()).is_some(), joins);
+    }
+}
+
+#[test]
+fn long_tolerable_delay_does_not_let_a_sudden_one_refute_the_limit() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let mut now = drain(&mut active, USUAL);
+    for took in [millis(400); 200].into_iter().chain([millis(3000); 5]) {
+        active.follow(&peers(1, now), now);
+        let request = active.send(FIRST, page(), now).unwrap();
+        now += took;
+        active.record_response(request, took, now);
+        active.note_waiting(true, now);
+        assert_eq!(active.conclusion(now), None, "{now:?}");
+    }
+}
+
+#[test]
+fn request_is_overtaken_from_the_response_to_a_later_one() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let start = drain(&mut active, USUAL);
+    let [costly, quick] = [(); 2].map(|()| active.send(FIRST, page(), start).unwrap());
+    let times = [(quick, millis(300)), (costly, millis(2000))].map(|(request, took)| {
+        active.record_response(request, took, start + took);
+        let sample = active.take_work_sample(request, Some(took), start + took);
+        sample.overtaken
+    });
+    assert_eq!(times, [Duration::ZERO, millis(1700)]);
+}
+
+#[test]
 fn one_slow_class_among_several_late_ones_refutes_nothing() {
     let mut active = begin(LimitPhase::Draining, None);
     active.add_late_classes(ClassSet::default().with(UrlClass::from(2)));

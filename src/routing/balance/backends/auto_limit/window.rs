@@ -4,7 +4,7 @@
 //! have left its queue. So long polls, uploads and requests that hang do not use up the window.
 //! A response that may have bypassed the queue acknowledges only its own request.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use weir_base::id::BackendSlot;
@@ -19,6 +19,8 @@ const DECREASE: f32 = 0.7;
 pub(super) struct Window {
     /// In the order of their numbers.
     unacknowledged: VecDeque<PendingRequest>,
+    /// When each request that is still in flight was acknowledged by a later one.
+    overtaken: BTreeMap<u64, Duration>,
     size: f32,
     /// The newest request at the last decrease. `None` before the first, while the size doubles.
     decreased_at: Option<u64>,
@@ -61,6 +63,7 @@ impl Window {
     pub(super) fn new(size: f32) -> Window {
         Window {
             unacknowledged: VecDeque::new(),
+            overtaken: BTreeMap::new(),
             size,
             decreased_at: None,
             is_drained: false,
@@ -135,12 +138,18 @@ impl Window {
 
     /// Records the response to a request. Returns `None` if its time says nothing about the window,
     /// because a later request has overtaken it or it has waited behind the backlog.
-    pub(super) fn acknowledge(&mut self, number: u64) -> Option<Acknowledgement> {
+    pub(super) fn acknowledge(&mut self, number: u64, now: Duration) -> Option<Acknowledgement> {
         let was_full = self.unacknowledged.len() >= self.size as usize;
         let requests = self.position(number)? + 1;
-        self.unacknowledged.drain(..requests);
+        let earlier = self.unacknowledged.drain(..requests).take(requests - 1);
+        self.overtaken.extend(earlier.map(|one| (one.number, now)));
         let was_drained = std::mem::replace(&mut self.is_drained, true);
         was_drained.then_some(Acknowledgement { requests, was_full })
+    }
+
+    /// Returns for how long a request that has ended was in flight after it had left the queue.
+    pub(super) fn take_overtaken_time(&mut self, number: u64, now: Duration) -> Duration {
+        now.saturating_sub(self.overtaken.remove(&number).unwrap_or(now))
     }
 
     /// Records whether a response has taken longer than is `tolerable`.

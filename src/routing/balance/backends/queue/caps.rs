@@ -11,7 +11,8 @@
 //!
 //! Under the adaptive limit, the [`causes`](super::causes) of waits get the caps instead. The
 //! others may then wait in the backends, because each of many nodes sends one long request. So a
-//! cap can fall below one, which leaves pauses between requests.
+//! cause sends nothing during such a delay. Its cap is below one afterwards, which leaves pauses
+//! between its requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,9 +42,6 @@ const CAP_MIN: f32 = 1.0 / 16.0;
 
 /// After others were held up, a cap rests at this share of what was too much.
 const CEILING_SHARE: f32 = 7.0 / 8.0;
-
-/// A delay divides a cap of one by this, because many nodes may have many times too much in flight.
-const BACK_OFF: f32 = 4.0;
 
 /// The longest pause, in reviews. The time of a request in the queue of a backend counts too.
 const PAUSE_MAX: f32 = 80.0;
@@ -119,8 +117,8 @@ struct Cap {
     rest_micros: u64,
     /// By how many reviews its requests have exceeded a cap below one. It pauses until that is 0.
     excess: f32,
-    /// True if no request has begun since it was lowered for a delay.
-    is_untried: bool,
+    /// True while the backends have a delay, which even a rare request would prolong.
+    is_stopped: bool,
     /// The seconds that a request needs, if it is from a client that may be part of a flood.
     work: Option<f32>,
 }
@@ -277,6 +275,7 @@ impl Caps {
             if pressure.is_delayed || is_paused && are_others_lost {
                 let cap = self.by_key.entry(key).or_insert(Cap::ONE);
                 cap.work = flooder_work(key);
+                cap.is_stopped = pressure.is_delayed;
                 cap.back_off(now_micros);
             }
         }
@@ -399,7 +398,7 @@ impl Cap {
         changed_micros: 0,
         rest_micros: 0,
         excess: 0.0,
-        is_untried: false,
+        is_stopped: false,
         work: None,
     };
 
@@ -416,7 +415,7 @@ impl Cap {
     }
 
     fn is_reached(&self, in_flight: u32) -> bool {
-        in_flight >= (self.in_flight_max as u32).max(1) || self.excess > 0.0
+        in_flight >= (self.in_flight_max as u32).max(1) || self.excess > 0.0 || self.is_stopped
     }
 
     /// Sets the cap to half of the requests that its key has `held`, unless it has pauses.
@@ -430,15 +429,13 @@ impl Cap {
         self.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
     }
 
-    /// Lowers the cap below one, unless the last decrease has yet to show an effect, and lets it
-    /// rest.
+    /// Lowers the cap to the minimum, because many nodes may have many times too much in flight.
     fn back_off(&mut self, now_micros: u64) {
         self.changed_micros = now_micros;
         self.rest_micros = self.rest_micros.max(REST_MICROS_MAX / 3);
-        if !std::mem::replace(&mut self.is_untried, true) {
-            let share = self.in_flight_max.min(1.0);
-            self.ceiling = (share * CEILING_SHARE).max(CAP_MIN);
-            self.in_flight_max = (share / BACK_OFF).max(CAP_MIN);
+        if self.in_flight_max > CAP_MIN {
+            self.ceiling = (self.in_flight_max.min(1.0) * CEILING_SHARE).max(CAP_MIN);
+            self.in_flight_max = CAP_MIN;
         }
     }
 
@@ -451,7 +448,7 @@ impl Cap {
             return false;
         }
         self.is_contested = false;
-        self.is_untried &= usage.begun == 0;
+        self.is_stopped = false;
         let has_pauses = self.has_pauses();
         self.excess = if has_pauses {
             let excess = self.excess + usage.in_flight.min(1) as f32 - self.in_flight_max;

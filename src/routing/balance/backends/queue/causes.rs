@@ -6,6 +6,9 @@
 //! cause, because the rate includes the requests that wait for it.
 //!
 //! The work of a request is its response time minus the delay that all requests had at that time.
+//! That is only a guess while the delay is long. But a request has left the queue once its
+//! backend has responded to a later one, so the time for which it is *overtaken* is a lower bound.
+//!
 //! A client that differs from the other users of a URL is judged separately, so that its flood does
 //! not get a page capped for everyone.
 //!
@@ -17,11 +20,14 @@
 //! | and gives way to no flood of quick requests | up to 37 points are lost |
 //! | a heavier cause hides no slow URL | a slowdown beside a flood leaves 10 to 50 % |
 //! | a capped URL need be only a little slower | it loses its cap whenever there is a delay |
-//! | new requests outweigh the old | a flood that turns costly leaves 10 % for minutes |
+//! | overtaken time is work | a flood can hide costly requests among cheap ones |
+//! | but for a URL only in a flood | a page with a few polls gets about 40 % instead of 85 |
+//! | in a long delay, the heaviest are causes | 16 of 240 hard floods failed instead of 9 |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
-//! makes all requests long, and a node of a cluster sees too few of them.
+//! makes all requests long, and a node of a cluster sees too few of them. And reporting
+//! URL classes to other nodes, which then confirmed each other that an honest one was slow.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,14 +47,11 @@ const MEMORY: f64 = 45.0;
 /// start if that is earlier.
 const DELAY_MEMORY: Duration = Duration::from_secs(5);
 
+/// To find a long delay, they count for longer, because a node then gets few.
+const LONG_DELAY_MEMORY: Duration = Duration::from_secs(20);
+
 /// A request that has met a delay of this many seconds counts half for the work of its kind.
 const UNCERTAIN_DELAY: f64 = 0.5;
-
-/// Once a second, all earlier requests together count as at most this many without a delay.
-const CERTAINTY_MAX: f64 = 8.0;
-
-/// A URL class is being held back if this many times as many requests wait as get through.
-const HELD_BACK_FACTOR: f64 = 1.5;
 
 /// The causes are enough once they have this share of the weight.
 const ENOUGH_SHARE: f64 = 0.7;
@@ -64,6 +67,18 @@ const HYSTERESIS: f64 = 0.12;
 /// Longer requests weigh as much as those of this many seconds, because they may be long polls.
 const WORK_MAX: f64 = 3.0;
 
+/// An overtaken request counts with at most this many seconds, because it may hang.
+const OVERTAKEN_MAX: f64 = 20.0;
+
+/// The overtaken times are averaged with this many quick requests, because one may be chance.
+const CHANCE_REQUESTS: f64 = 2.0;
+
+/// A long poll is overtaken for at least this share of its time, unlike a request in a backlog.
+const POLL_OVERTAKEN_SHARE: f64 = 0.8;
+
+/// A URL class is being held back if this many times as many requests wait as get through.
+const HELD_BACK_FACTOR: f64 = 1.5;
+
 /// A URL class is far slower than another, or than usual, by this factor.
 const SLOW_URL_FACTOR: f64 = 2.0;
 
@@ -73,12 +88,14 @@ const CAPPED_URL_MARGIN: f64 = 1.6;
 /// The certainty of the work that another node reports.
 const PEER_CERTAINTY: f64 = 0.25;
 
+/// The share with which it counts as overtaken, because there may be ten nodes.
+const PEER_SHARE: f64 = 0.1;
+
 /// A client is far slower than the other users of a URL class by this factor.
 const SLOW_CLIENT_FACTOR: f64 = 1.6;
 
-/// Other nodes learn of it only from this factor on. A delay can make an honest client look twice
-/// as slow, and the nodes would then confirm each other.
-const REPORTED_CLIENT_FACTOR: f64 = 4.0;
+/// Other nodes learn of a request that was overtaken for this many times its usual time.
+const REPORTED_FACTOR: f64 = 4.0;
 
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
@@ -107,6 +124,8 @@ const CLIENTS_MAX: usize = 64;
 #[derive(Clone, Copy)]
 pub(crate) struct WorkSample {
     pub(crate) took: Duration,
+    /// For how long it was in flight after its backend had responded to a later request.
+    pub(crate) overtaken: Duration,
     /// The time of its class before the limit.
     pub(crate) usual: Option<Duration>,
     /// False if weir has stopped waiting, so that the request may take longer.
@@ -115,10 +134,10 @@ pub(crate) struct WorkSample {
     pub(crate) was_behind_backlog: bool,
 }
 
-/// The work of one request of a cause. Each of many nodes sends too few to estimate that alone.
+/// The least work of a costly request. Each of many nodes sends too few to find their cause alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CauseReport {
-    /// The counter of the client or URL class. All nodes give a client the same, and most URLs.
+    /// The counter of the client, which is the same on all nodes.
     pub counter: u16,
     pub work: Duration,
 }
@@ -140,8 +159,6 @@ pub(crate) struct CauseFinder {
     /// True if they were at the last one.
     is_held_up: bool,
     presence: CausePresence,
-    /// The latest requests of causes, and of other slow ones, since the last review.
-    fresh: BTreeMap<KeyIndex, FreshSample>,
     report: Option<CauseReport>,
     /// The time that the counts cover, which is less than [`MEMORY`] at first.
     span: f64,
@@ -154,6 +171,8 @@ struct UrlDemand {
     /// About the least that its latest responses took.
     latest: Option<f64>,
     responded_micros: u64,
+    /// The longest overtaken time since the last review, with its client.
+    costliest: Option<(Duration, KeyIndex)>,
 }
 
 /// The recent requests of a client or URL class.
@@ -165,12 +184,10 @@ struct Demand {
     /// hardly moved by the few that have met a sudden delay.
     work_logs: f64,
     certainty: f64,
-}
-
-struct FreshSample {
-    work: f64,
-    /// The usual time of its URL class.
-    least: f64,
+    /// The sums for the root mean square of the times for which they were overtaken. These include
+    /// the requests that other nodes have reported.
+    overtaken_squares: f64,
+    timed: f64,
 }
 
 /// A client or URL class that may be a cause.
@@ -189,7 +206,8 @@ struct Suspect {
 enum SuspectKind {
     /// Its requests are far slower than those of the other users of a URL class.
     SlowClient,
-    /// It sends at least a third of the requests of a URL class.
+    /// It sends at least a third of the requests of a URL class. If it is the only user of the
+    /// class, the whole group counts.
     BusyClient,
     /// It had no usual time before the limit.
     NewUrl,
@@ -240,41 +258,32 @@ impl CauseFinder {
             delay
         };
         let certainty = 1.0 / (1.0 + doubt / UNCERTAIN_DELAY);
-        self.add(claim, |demand| *demand = demand.with(work, certainty));
-        // Reports of only its slow requests would make an honest client stay a cause for good.
-        let is_slow = work > SLOW_CLIENT_FACTOR * least;
-        for key in [claim.key(), claim.url()] {
-            if is_slow || self.found.contains_key(&key) {
-                self.fresh.insert(key, FreshSample { work, least });
-            }
+        if sample.overtaken.as_secs_f64() > REPORTED_FACTOR * least {
+            url.costliest = url.costliest.max(Some((sample.overtaken, claim.key())));
         }
+        self.add(claim, |demand| {
+            demand.ended += 1.0;
+            demand.add_work(work, certainty);
+            demand.add_overtaken(sample.overtaken, 1.0);
+        });
     }
 
-    /// Returns the work of a cause that the other nodes have not got yet. It is never an estimate,
-    /// with which the nodes would confirm each other.
+    /// Returns a report that the other nodes have not got yet. Its work is never an estimate, with
+    /// which the nodes would confirm each other.
     pub(crate) fn take_report(&mut self) -> Option<CauseReport> {
         self.report.take()
     }
 
-    /// Counts the work that another node has seen. It adds no request, so a client or URL class
-    /// becomes a cause only by what it sends to this node.
+    /// Counts the work that another node has seen. It adds no request, so a client becomes a cause
+    /// only by what it sends to this node.
     pub(crate) fn record_report(&mut self, report: CauseReport) {
         let Some(key) = KeyIndex::from_bits(report.counter) else {
             return;
         };
-        let work = report.work.as_secs_f64();
-        let confirm = |demand: &mut Demand| demand.add_work(work, PEER_CERTAINTY);
-        if !key.is_client() {
-            // If its responses are far quicker here, the class is that of another URL.
-            let is_similar =
-                |url: &&mut UrlDemand| url.latest.is_none_or(|took| work <= SLOW_URL_FACTOR * took);
-            if let Some(url) = self.urls.get_mut(&key).filter(is_similar) {
-                confirm(&mut url.demand);
-                // The start of a flood can look like polls on a node with few other requests.
-                self.polls.forget(key);
-            }
-            return;
-        }
+        let confirm = |demand: &mut Demand| {
+            demand.add_work(report.work.as_secs_f64(), PEER_CERTAINTY);
+            demand.add_overtaken(report.work, PEER_SHARE);
+        };
         let uses = self.clients.iter_mut().filter(|((_, one), _)| *one == key);
         let most_used = uses.max_by(|one, other| one.1.requests().total_cmp(&other.1.requests()));
         if let Some(((url, _), own)) = most_used
@@ -285,12 +294,12 @@ impl CauseFinder {
         }
     }
 
-    /// Returns the causes, slowest first. Classes that may be `polls` are left out if their
-    /// requests take very long. The lost clients had this `patience`.
+    /// Returns the causes. Classes that may be `polls` are left out if their requests take very
+    /// long.
     pub(super) fn find(
         &mut self,
         polls: ClassSet,
-        patience: Duration,
+        pressure: BackendPressure,
         has_cap: impl Fn(KeyIndex) -> bool,
         now_micros: u64,
     ) -> Vec<KeyIndex> {
@@ -299,11 +308,16 @@ impl CauseFinder {
         for url in KeyIndex::urls().filter(|url| self.urls.contains_key(url)) {
             self.add_suspects(url, &has_cap, &mut suspects);
         }
-        suspects.retain(|&key, suspect| {
+        let is_poll = |&key: &KeyIndex, suspect: &mut Suspect| {
             let (rate, in_flight) = (suspect.requests / self.span, suspect.load / self.span);
             let are_new_polls = key.is_in(polls) && self.takes_very_long(key);
-            !are_new_polls && !self.polls.are_usual(key, rate, in_flight)
-        });
+            are_new_polls || self.polls.are_usual(key, rate, in_flight)
+        };
+        let polls: Vec<_> = suspects
+            .extract_if(.., is_poll)
+            .map(|(key, _)| key)
+            .collect();
+        self.prepare_report(&suspects, &polls);
         let mut suspects = Vec::from_iter(suspects);
         suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
         let total: f64 = suspects.iter().map(|(_, one)| one.weight).sum();
@@ -312,14 +326,13 @@ impl CauseFinder {
         let quickest: Vec<_> = all
             .filter(|one| one.work <= SLOW_URL_FACTOR * least)
             .collect();
-        let mut causes = Vec::new();
         self.found.clear();
         let mut explained = 0.0;
         // The share of the remaining suspects that have no cap.
         let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
         let mut uncapped: f64 = uncapped.map(|(_, one)| one.weight / total).sum();
         self.has_harmful_cause = false;
-        for (key, suspect) in suspects {
+        for &(key, suspect) in &suspects {
             let share = suspect.weight / total;
             let margin = if has_cap(key) {
                 HYSTERESIS
@@ -333,21 +346,24 @@ impl CauseFinder {
             };
             let is_needed = explained < ENOUGH_SHARE + margin && share > share_min;
             // Slower requests may be polls, which must not hide a flood.
-            let is_harmful = suspect.is_harmful(patience);
+            let is_harmful = suspect.is_harmful(pressure.patience);
             // Nor must a flood that is held back hide a slow URL that now fills the backends.
             let is_next =
                 suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
             let is_hidden =
                 (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (share + uncapped);
             if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest, has_cap(key)) {
-                causes.push(key);
                 self.found.insert(key, suspect);
                 self.has_harmful_cause |= is_harmful && suspect.requests > FLOOD_REQUESTS_MIN;
             }
             explained += share;
         }
-        self.prepare_report();
-        causes
+        // Such a delay blurs all estimates, and few clients would be served in it anyway.
+        let delay = self.delay(LONG_DELAY_MEMORY, now_micros).unwrap_or(0.0);
+        if pressure.is_delayed && 2.0 * delay > pressure.patience.as_secs_f64() {
+            self.add_heaviest(suspects, total);
+        }
+        self.found.keys().copied().collect()
     }
 
     /// Returns the seconds that a request of a client needs, if clients are the main causes. Beside
@@ -404,7 +420,6 @@ impl CauseFinder {
         self.held_up = 0;
         self.is_held_up = false;
         self.presence = CausePresence::default();
-        self.fresh.clear();
         self.report = None;
     }
 
@@ -427,35 +442,45 @@ impl CauseFinder {
             .any(|cause| cause.requests > FLOOD_FACTOR * cause.ended)
     }
 
-    /// Chooses a fresh sample of a cause that has become slow. Clients go first.
-    fn prepare_report(&mut self) {
-        let fresh = std::mem::take(&mut self.fresh);
-        let is_clear = |key: &KeyIndex, sample: &FreshSample| {
-            self.found.get(key).is_some_and(|cause| match cause.kind {
-                SuspectKind::SlowClient => cause.work > REPORTED_CLIENT_FACTOR * sample.least,
-                SuspectKind::NewUrl | SuspectKind::SlowedUrl => true,
-                SuspectKind::BusyClient | SuspectKind::UsualUrl => false,
-            })
-        };
-        if let Some((key, sample)) = fresh.iter().find(|(key, sample)| is_clear(key, sample)) {
-            self.report = Some(CauseReport {
-                counter: key.to_bits(),
-                work: Duration::from_secs_f64(sample.work),
-            });
+    /// Reports the costliest request of a suspect client since the last review, unless it is in a
+    /// class of `polls`.
+    fn prepare_report(&mut self, suspects: &BTreeMap<KeyIndex, Suspect>, polls: &[KeyIndex]) {
+        let costly = self.urls.iter_mut().filter_map(|(url, class)| {
+            let costliest = class.costliest.take();
+            costliest.filter(|(_, client)| suspects.contains_key(client) && !polls.contains(url))
+        });
+        if let Some((work, client)) = costly.max() {
+            let counter = client.to_bits();
+            self.report = Some(CauseReport { counter, work });
+        }
+    }
+
+    /// Adds the heaviest of the `suspects` to the causes, until those have enough of the weight.
+    /// One is always left.
+    fn add_heaviest(&mut self, mut suspects: Vec<(KeyIndex, Suspect)>, total: f64) {
+        suspects.retain(|(key, _)| !self.found.contains_key(key));
+        suspects.sort_by(|one, other| other.1.weight.total_cmp(&one.1.weight));
+        suspects.pop();
+        for (key, suspect) in suspects {
+            let explained: f64 = self.found.values().map(|one| one.weight).sum();
+            if explained > ENOUGH_SHARE * total {
+                break;
+            }
+            self.found.insert(key, suspect);
         }
     }
 
     /// Reports whether the requests of a class take as long as polls, even without a backlog.
     fn takes_very_long(&self, url: KeyIndex) -> bool {
         // A flood of about that duration must not keep losing its cap.
-        let margin = if self.found.contains_key(&url) {
-            1.5
-        } else {
-            1.0
-        };
+        let is_cause = self.found.contains_key(&url);
+        let margin = if is_cause { 1.5 } else { 1.0 };
         let least = margin * AbandonedWork::HELD_MAX.as_secs_f64();
         self.urls.get(&url).is_some_and(|UrlDemand { demand, .. }| {
-            demand.certainty >= 1.0 && demand.work().is_some_and(|work| work >= least)
+            let is_long = demand.work().is_some_and(|work| work >= least);
+            demand.certainty >= 1.0
+                && is_long
+                && demand.overtaken(0.5) >= POLL_OVERTAKEN_SHARE * least
         })
     }
 
@@ -483,13 +508,18 @@ impl CauseFinder {
         let mut users: Vec<_> = users
             .take_while(|((own, _), _)| *own == url)
             .filter(|((_, client), own)| own.requests() > REQUESTS_MIN || has_cap(*client))
-            .filter_map(|(&(_, client), &own)| Some((client, own, own.work()?)))
+            .filter_map(|(&(_, client), &own)| Some((client, own, own.client_work()?)))
             .collect();
         users.sort_by(|one, other| other.2.total_cmp(&one.2));
         let (slow_count, mut rest) = class.split(users.iter().map(|(_, own, _)| *own));
         for (index, (client, own, work)) in users.into_iter().enumerate() {
             let others = rest.without(own);
-            let is_busy = 2.0 * own.requests() >= others.requests() && others.ended >= 0.5;
+            let is_busy = if others.ended >= 0.5 {
+                2.0 * own.requests() >= others.requests()
+            } else {
+                let others = self.requests_of_others(client);
+                2.0 * own.requests() >= others && others >= FLOOD_REQUESTS_MIN
+            };
             // A client with quick requests too may be a proxy, whose users a cap would harm.
             let kind = if index < slow_count {
                 SuspectKind::SlowClient
@@ -505,7 +535,12 @@ impl CauseFinder {
                 .and_modify(|known| known.add(suspect))
                 .or_insert(suspect);
         }
-        if let Some(work) = class.work_of(rest) {
+        if let Some(mut work) = class.work_of(rest) {
+            // Many honest URLs have a few very slow requests, so those count only in a flood.
+            let all: f64 = self.urls.values().map(|url| url.demand.requests()).sum();
+            if rest.waited > HELD_BACK_FACTOR * rest.ended && 2.0 * rest.waited > all {
+                work = work.max(rest.overtaken(CHANCE_REQUESTS));
+            }
             let kind = match class.usual {
                 None => SuspectKind::NewUrl,
                 Some(usual) if work < SLOW_URL_FACTOR * usual => SuspectKind::UsualUrl,
@@ -513,6 +548,15 @@ impl CauseFinder {
             };
             suspects.insert(url, Suspect::new(kind, rest, work));
         }
+    }
+
+    /// Returns the recent requests of the whole group, except those of this client.
+    fn requests_of_others(&self, client: KeyIndex) -> f64 {
+        let of_others = |(url, class): (&KeyIndex, &UrlDemand)| {
+            let own = self.clients.get(&(*url, client));
+            class.demand.requests() - own.map_or(0.0, |own| own.requests())
+        };
+        self.urls.iter().map(of_others).sum()
     }
 
     /// Reports whether a client also uses a URL class whose requests need far less than `work`.
@@ -525,38 +569,6 @@ impl CauseFinder {
     fn add(&mut self, claim: &Claim, add: impl Fn(&mut Demand)) {
         add(&mut self.urls.entry(claim.url()).or_default().demand);
         add(self.clients.entry((claim.url(), claim.key())).or_default());
-    }
-
-    /// Makes the work follow the latest requests, however many came before. Otherwise a flood could
-    /// hide costly requests behind earlier cheap ones. Others do not displace a slow client.
-    fn limit_certainty(&mut self) {
-        for (key, UrlDemand { demand: all, .. }) in &mut self.urls {
-            let mean = all.work();
-            let is_slow = |own: &Demand| {
-                let times = own.work().zip(mean);
-                times.is_some_and(|(own, mean)| own > SLOW_CLIENT_FACTOR * mean)
-            };
-            let users = self.clients.range_mut((*key, KeyIndex::FIRST)..);
-            let users = users.take_while(|((url, _), _)| url == key);
-            let (slow, ordinary): (Vec<_>, Vec<_>) =
-                users.map(|(_, own)| own).partition(|own| is_slow(own));
-            *all = slow.iter().fold(*all, |rest, own| rest.without(**own));
-            // The ordinary pages keep their history, without which a delay would blur their work.
-            let is_held_back = all.waited > HELD_BACK_FACTOR * all.ended;
-            let kept = if is_held_back {
-                all.kept_certainty()
-            } else {
-                1.0
-            };
-            all.scale_certainty(kept);
-            ordinary
-                .into_iter()
-                .for_each(|own| own.scale_certainty(kept));
-            for own in slow {
-                own.scale_certainty(own.kept_certainty());
-                all.merge(*own);
-            }
-        }
     }
 
     /// Lets time pass, and once a second forgets all but the heaviest clients.
@@ -575,7 +587,6 @@ impl CauseFinder {
         };
         self.polls.suspend(now_micros);
         self.clients.retain(|_, demand| demand.fade(kept));
-        self.limit_certainty();
         if self.clients.len() <= CLIENTS_MAX {
             return;
         }
@@ -599,7 +610,7 @@ impl UrlDemand {
         let mut split = (0, rest);
         for (index, own) in users.enumerate() {
             rest = rest.without(own);
-            let times = own.work().zip(self.work_of(rest));
+            let times = own.client_work().zip(self.work_of(rest));
             let is_slower = times.is_some_and(|(own, rest)| own > SLOW_CLIENT_FACTOR * rest);
             if is_slower && rest.requests() > 0.5 {
                 split = (index + 1, rest);
@@ -610,10 +621,11 @@ impl UrlDemand {
 
     /// Returns the work of a `part` of the class. The usual time counts as one more request.
     /// Otherwise a capped class would look slow while only a patient flood gets through.
-    fn work_of(&self, part: Demand) -> Option<f64> {
-        self.usual
-            .map_or(part, |usual| part.with(usual, 1.0))
-            .work()
+    fn work_of(&self, mut part: Demand) -> Option<f64> {
+        if let Some(usual) = self.usual {
+            part.add_work(usual, 1.0);
+        }
+        part.work()
     }
 }
 
@@ -684,15 +696,25 @@ impl Demand {
         (self.certainty > 1e-4).then(|| (self.work_logs / self.certainty).exp())
     }
 
+    /// Returns the work of a client. The typical one would miss costly requests among cheap ones.
+    fn client_work(self) -> Option<f64> {
+        Some(self.work()?.max(self.overtaken(CHANCE_REQUESTS)))
+    }
+
+    /// Returns the root mean square of the overtaken times, if there were `more` quick requests.
+    fn overtaken(self, more: f64) -> f64 {
+        (self.overtaken_squares / (self.timed + more))
+            .max(0.0)
+            .sqrt()
+    }
+
     fn weight(self, work: f64) -> f64 {
         self.requests() * work.min(WORK_MAX).powi(2)
     }
 
-    /// Adds a request that has ended.
-    fn with(mut self, work: f64, certainty: f64) -> Demand {
-        self.ended += 1.0;
-        self.add_work(work, certainty);
-        self
+    fn add_overtaken(&mut self, time: Duration, share: f64) {
+        self.overtaken_squares += share * time.as_secs_f64().min(OVERTAKEN_MAX).powi(2);
+        self.timed += share;
     }
 
     fn add_work(&mut self, work: f64, certainty: f64) {
@@ -706,31 +728,19 @@ impl Demand {
             ended: self.ended - part.ended,
             work_logs: self.work_logs - part.work_logs,
             certainty: self.certainty - part.certainty,
+            overtaken_squares: self.overtaken_squares - part.overtaken_squares,
+            timed: self.timed - part.timed,
         }
-    }
-
-    fn merge(&mut self, part: Demand) {
-        self.waited += part.waited;
-        self.ended += part.ended;
-        self.work_logs += part.work_logs;
-        self.certainty += part.certainty;
-    }
-
-    /// Returns the share of its certainty that is within [`CERTAINTY_MAX`].
-    fn kept_certainty(self) -> f64 {
-        CERTAINTY_MAX / self.certainty.max(CERTAINTY_MAX)
-    }
-
-    fn scale_certainty(&mut self, kept: f64) {
-        self.work_logs *= kept;
-        self.certainty *= kept;
     }
 
     /// Returns false once almost nothing is left.
     fn fade(&mut self, kept: f64) -> bool {
         self.waited *= kept;
         self.ended *= kept;
-        self.scale_certainty(kept);
+        self.work_logs *= kept;
+        self.certainty *= kept;
+        self.overtaken_squares *= kept;
+        self.timed *= kept;
         self.requests() > 0.1
     }
 }

@@ -446,9 +446,7 @@ impl<H> QueueScheduler<H> {
     ) {
         if self.caps.is_due(now_micros) {
             let has_cap = |key| self.caps.contains(key);
-            let causes = self
-                .causes
-                .find(polls, pressure.patience, has_cap, now_micros);
+            let causes = self.causes.find(polls, pressure, has_cap, now_micros);
             let waiting = fronts(&self.subqueues);
             let work = |key| self.causes.flooder_work(key);
             let is_held_up =

@@ -64,10 +64,6 @@ impl UsualPolls {
         }
     }
 
-    pub(super) fn forget(&mut self, url: KeyIndex) {
-        self.by_url.remove(&url);
-    }
-
     /// Reports whether a class had polls at about this `rate` before, and as many `in_flight`.
     pub(super) fn are_usual(&self, url: KeyIndex, rate: f64, in_flight: f64) -> bool {
         self.by_url.get(&url).is_some_and(|usual| {

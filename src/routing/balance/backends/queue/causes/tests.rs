@@ -9,8 +9,14 @@ const FILES: u64 = 0;
 const PAGES: u64 = 1;
 const SEARCH: u64 = 2;
 const POLLS: u64 = 3;
-const MILLIS: [u64; 4] = [20, 200, 1000, 4000];
-const PATIENCE: Duration = Duration::from_secs(4);
+const OTHER_FILES: u64 = 4;
+const MILLIS: [u64; 5] = [20, 200, 1000, 4000, 20];
+const PRESSURE: BackendPressure = BackendPressure {
+    is_late: false,
+    is_delayed: false,
+    has_small_windows: false,
+    patience: Duration::from_secs(4),
+};
 const END: u64 = 120_000_000;
 
 /// The requests of each second.
@@ -40,6 +46,18 @@ fn claim(client: u64, url: u64) -> Claim {
     Claim::from_hash(client, Priority::Normal).with_class(url.into())
 }
 
+/// Returns a request that has needed `millis` after a `delay`. A page that was sent just after it
+/// has overtaken it, if it was slower.
+fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
+    WorkSample {
+        took: Duration::from_millis(millis + delay),
+        overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
+        usual: Some(Duration::from_millis(MILLIS[url as usize])),
+        has_response: true,
+        was_behind_backlog: false,
+    }
+}
+
 /// Returns the causes after 20 seconds of a site with `more` traffic, in which every request
 /// has waited for `delay` milliseconds.
 fn find(causes: &mut CauseFinder, more: &[Traffic], delay: u64) -> Vec<KeyIndex> {
@@ -47,18 +65,13 @@ fn find(causes: &mut CauseFinder, more: &[Traffic], delay: u64) -> Vec<KeyIndex>
     for second in 100..120 {
         for kind in [usual(FILES, 10), usual(PAGES, 5)].iter().chain(more) {
             for other in others.by_ref().take(kind.count as usize) {
-                let sample = WorkSample {
-                    took: Duration::from_millis(kind.millis + delay),
-                    usual: Some(Duration::from_millis(MILLIS[kind.url as usize])),
-                    has_response: true,
-                    was_behind_backlog: false,
-                };
+                let sample = sample(kind.url, kind.millis, delay);
                 let client = kind.client.unwrap_or(100 + other % 3900);
                 causes.record(&claim(client, kind.url), sample, second * 1_000_000);
             }
         }
     }
-    causes.find(ClassSet::default(), PATIENCE, |_| false, END)
+    causes.find(ClassSet::default(), PRESSURE, |_| false, END)
 }
 
 #[test]
@@ -72,7 +85,7 @@ fn causes_are_the_slowest_clients_or_urls_with_most_of_the_weight() {
         ..usual(PAGES, 1)
     };
     let key = |client| claim(client, PAGES).key();
-    let cases: [(&str, &[Traffic], &[KeyIndex]); 6] = [
+    let cases: [(&str, &[Traffic], &[KeyIndex]); 7] = [
         (
             "one client on the URL of the pages",
             &[from(7, costly)],
@@ -81,6 +94,11 @@ fn causes_are_the_slowest_clients_or_urls_with_most_of_the_weight() {
         (
             "one that only sends many",
             &[from(7, usual(PAGES, 50))],
+            &[key(7)],
+        ),
+        (
+            "the only user of a URL that is as quick as the others",
+            &[from(7, usual(OTHER_FILES, 2000))],
             &[key(7)],
         ),
         (
@@ -149,9 +167,9 @@ fn slow_url_is_found_beside_a_capped_flood_once_others_stay_held_up() {
     for _ in 0..HELD_UP_REVIEWS {
         assert_eq!(found, [client]);
         causes.review(true, BackendPressure::default());
-        found = causes.find(ClassSet::default(), PATIENCE, |key| key == client, END);
+        found = causes.find(ClassSet::default(), PRESSURE, |key| key == client, END);
     }
-    assert_eq!(found, [url(SEARCH), client]);
+    assert_eq!(found, [client, url(SEARCH)]);
 }
 
 #[test]
@@ -176,29 +194,62 @@ fn report_of_another_node_counts_only_for_a_client_that_waits_here() {
             counter: u16::MAX,
             ..report
         });
-        let found = causes.find(ClassSet::default(), PATIENCE, |_| false, END);
+        let found = causes.find(ClassSet::default(), PRESSURE, |_| false, END);
         assert_eq!(found.contains(&client[0]), waiting > 0);
     }
 }
 
 #[test]
-fn many_cheap_requests_do_not_hide_that_a_url_has_become_costly() {
+fn few_costly_requests_count_for_a_url_only_while_it_is_flooded() {
+    let costly = Traffic {
+        millis: 8000,
+        ..usual(FILES, 1)
+    };
     let mut causes = CauseFinder::default();
-    assert_eq!(find(&mut causes, &[usual(FILES, 200)], 0), []);
+    let found = find(&mut causes, &[usual(FILES, 100), costly], 0);
+    assert!(!found.contains(&url(FILES)));
     for number in 0..8000 {
-        causes.count_waiting(&claim(100 + number % 3900, FILES), END);
+        causes.count_waiting(&claim(number % 100, FILES), END);
     }
-    for number in 0..10 {
-        for (url, millis) in [(PAGES, 200), (FILES, 8000)] {
-            let sample = WorkSample {
-                took: Duration::from_millis(millis),
-                usual: Some(Duration::from_millis(MILLIS[url as usize])),
-                has_response: true,
-                was_behind_backlog: false,
-            };
-            causes.record(&claim(number, url), sample, END + number * 500_000);
-        }
-    }
-    let found = causes.find(ClassSet::default(), PATIENCE, |_| false, END + 5_000_000);
+    let found = causes.find(ClassSet::default(), PRESSURE, |_| false, END);
     assert_eq!(found, [url(FILES)]);
+}
+
+#[test]
+fn heaviest_url_is_a_cause_only_during_a_long_delay_among_other_nodes() {
+    for (delay, is_delayed, is_cause) in [
+        (3000, true, true),
+        (3000, false, false),
+        (1000, true, false),
+    ] {
+        let mut causes = CauseFinder::default();
+        find(&mut causes, &[usual(OTHER_FILES, 2000)], delay);
+        let pressure = BackendPressure {
+            is_delayed,
+            ..PRESSURE
+        };
+        let found = causes.find(ClassSet::default(), pressure, |_| false, END);
+        assert_eq!(found.contains(&url(OTHER_FILES)), is_cause, "{delay} ms");
+        assert!(!found.contains(&url(FILES)));
+    }
+}
+
+#[test]
+fn costly_requests_of_a_client_are_found_among_its_cheap_ones_and_reported() {
+    let from_client = |count, millis| Traffic {
+        client: Some(7),
+        millis,
+        ..usual(PAGES, count)
+    };
+    let traffic = [
+        usual(PAGES, 100),
+        from_client(20, 200),
+        from_client(1, 6000),
+    ];
+    let mut causes = CauseFinder::default();
+    let client = claim(7, PAGES).key();
+    assert_eq!(find(&mut causes, &traffic, 0), [client]);
+    let report = causes.take_report().unwrap();
+    assert_eq!(report.counter, client.to_bits());
+    assert_eq!(report.work, Duration::from_millis(5800));
 }
