@@ -250,6 +250,8 @@ fn every_change_can_wait_for_all_workers_of_one_or_all_nodes() {
             let epoch = done.epoch();
             assert!(epoch > newest, "{name} creates no epoch");
             newest = epoch;
+            let current = asked.api().get("/v1/groups").epoch();
+            assert_eq!(epoch, current, "{name} reports an earlier epoch");
             let waited = if wait == "node" { 1 } else { 2 };
             for node in &started[..waited] {
                 assert!(

@@ -19,7 +19,7 @@ use weir_balance::route::shard::ShardRule;
 use weir_balance::route::shard::function::KeyFunction;
 use weir_balance::table::Table;
 use weir_config::CONVERSION_KEY;
-use weir_control::changes::request::{ChangeConditions, ChangeError};
+use weir_control::changes::request::{AppliedChange, ChangeConditions, ChangeError};
 use weir_document::{OUTCOME_KEYS, Operation, Section};
 
 use super::holds::{finish_conversion, hold, invalid_body, require_all_nodes};
@@ -27,6 +27,7 @@ use super::{find_rule, impossible_key};
 use crate::problem::{ApiResult, bad_request, conflict, problem};
 use crate::v1::extract::{ChangeParams, JsonObject, ObjectPathParam};
 use crate::v1::objects::PathBody;
+use crate::v1::waiting::Made;
 
 /// The time after which any node ends the hold of a conversion, once it is confirmed.
 const CONFIRMATION_TIME: &str = "10s";
@@ -98,7 +99,15 @@ pub(crate) async fn convert(
     let ops = vec![put, hold.clone()];
     let made = params.change(ops, conditions).await?;
     finish_conversion(&params, &hold).await?;
-    made.respond(StatusCode::OK, &shown)
+    // The end of the hold is a later epoch, which `wait` and `If-Match` need.
+    let finished = AppliedChange::unchanged(sources.node.handle.snapshot());
+    let finished = Made {
+        set_keys: made.set_keys,
+        trial: made.trial,
+        warnings: made.warnings,
+        ..params.made(Ok(finished), &[]).await?
+    };
+    finished.respond(StatusCode::OK, &shown)
 }
 
 /// Returns an entry for each of `keys` and each pinned key, with the group that has it now.
