@@ -43,6 +43,7 @@ pub use key::hash_strings;
 pub use lag::{Behind, RevisionLag};
 pub use member::NodeIdentity;
 pub use membership::{Membership, NodeSettings, PeerMessage};
+pub use messages::demand_message::DemandMessage;
 pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
 pub use messages::measurement::{
     LimitMessage, Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,

@@ -1,4 +1,4 @@
-//! The load that shard keys put on a group, as nodes report it to each other.
+//! The load that shard keys, clients and URLs put on a group, as nodes report it to each other.
 
 use std::cmp::Ordering;
 use std::ops::AddAssign;
@@ -9,6 +9,9 @@ pub const REPORTED_KEYS_MAX: usize = 32;
 /// Maximum length of a key that is counted in full. A longer key is truncated to one byte more than
 /// this, so its length shows that it is incomplete.
 pub const WHOLE_KEY_BYTES_MAX: usize = 80;
+
+/// Maximum number of [`DemandReport`]s about one group in a second.
+pub const DEMAND_REPORTS_MAX: usize = 32;
 
 /// The load of a key or of a group over some time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +32,39 @@ pub struct GroupKeys {
     /// Requests that the group has failed.
     pub errors: u64,
     pub keys: Vec<(Box<[u8]>, KeyUsage)>,
+}
+
+/// The requests to a URL class that a node has seen under the adaptive limit since its last report.
+/// It never includes what other nodes have reported, so the reports of all can be added up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DemandReport {
+    /// Identifies the class; the same number on every node.
+    pub url: u32,
+    /// The counter of a client, if only its requests are meant. The report for the whole class
+    /// includes them too.
+    pub client: Option<u16>,
+    /// The response time of the class before the overload; 0 if it is unknown.
+    pub usual_micros: u32,
+    /// The requests that had to wait for the limit, and those that a backend has finished.
+    pub waited: u32,
+    pub ended: u32,
+    /// The typical time that a backend has worked on one.
+    pub work_micros: u32,
+    /// The number of requests that this time is based on, in thousandths. One that has met a delay
+    /// counts less.
+    pub certainty_permille: u32,
+    pub overtaken: OvertakenReport,
+}
+
+/// For how long requests were in flight after their backend had responded to a later one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OvertakenReport {
+    /// The number of requests, including those that were not overtaken.
+    pub requests: u32,
+    pub mean_millis: u16,
+    /// The root mean square.
+    pub rms_millis: u16,
+    pub longest_millis: u16,
 }
 
 impl KeyUsage {

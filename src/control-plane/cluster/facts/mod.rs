@@ -58,6 +58,12 @@ pub trait Fact: Clone + PartialEq {
     /// Whether facts are kept, and repeated for nodes that have missed them.
     const LASTS: bool = true;
 
+    /// Reports whether the previous release does not know its kind. That rejects the whole page, so
+    /// such facts get pages of their own.
+    fn is_new_kind(&self) -> bool {
+        false
+    }
+
     /// Writes the fact. Its first byte is its kind, which must not be 0.
     fn put(&self, to: &mut Vec<u8>);
 

@@ -90,10 +90,14 @@ impl<F: Fact> OwnFacts<F> {
         let mut encoded = Vec::new();
         let mut bytes = HEAD_BYTES;
         let mut to = from;
+        let mut has_new_kinds = None;
         for (version, key) in self.order.range(from.saturating_add(1)..) {
             encoded.clear();
             put_entry(*key, self.fact(*key), &mut encoded);
-            if bytes + encoded.len() > PAGE_BYTES_MAX {
+            let is_new_kind = self.fact(*key).is_some_and(F::is_new_kind);
+            let fits = has_new_kinds.replace(is_new_kind) != Some(!is_new_kind)
+                && bytes + encoded.len() <= PAGE_BYTES_MAX;
+            if !fits {
                 let entries = std::mem::take(&mut entries);
                 pages.push(FactMessage::Page { from, to, entries });
                 if F::LASTS && pages.len() == PAGES_MAX {

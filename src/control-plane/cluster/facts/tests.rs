@@ -1,11 +1,12 @@
 //! Tests the replication of facts over a network that loses and reorders messages.
 
 use proptest::prelude::*;
+use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport};
 
 use super::message::PAGE_BYTES_MAX;
 use super::*;
 use crate::shared_checks::Finding;
-use crate::{Measurement, NodeStats};
+use crate::{DemandMessage, Measurement, NodeStats};
 
 fn take(peer: &mut PeerFacts<Finding>, page: FactMessage<Finding>) {
     if let FactMessage::Page { from, to, entries } = page {
@@ -105,6 +106,21 @@ fn measurements_of_the_largest_size_are_all_sent_at_once() {
         table.set(key, Some(Measurement::Heartbeat { key, json }));
     }
     assert_eq!(sent(&mut table, 0).len(), 128);
+}
+
+#[test]
+fn measurements_that_the_previous_release_rejects_have_pages_of_their_own() {
+    let mut table = FactTable::default();
+    let demand = |key| {
+        let reports = vec![DemandReport::default(); DEMAND_REPORTS_MAX / 2];
+        Measurement::Demand(DemandMessage { key, reports })
+    };
+    let node = Measurement::Node(NodeStats::default());
+    let traffic = Measurement::Traffic(Box::default());
+    for measurement in [node, demand(7), demand(8), traffic] {
+        table.set(measurement.key(), Some(measurement));
+    }
+    assert_eq!(sent(&mut table, 0).len(), 3);
 }
 
 #[test]

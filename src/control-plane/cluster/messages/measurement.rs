@@ -4,8 +4,7 @@
 //! A measurement does not depend on earlier ones, so a lost one only makes the figures older. An
 //! unknown figure is encoded as a special value, because it is not the same as zero.
 
-use std::time::Duration;
-
+use super::demand_message::DemandMessage;
 use super::key_message::ShardKeyMessage;
 use super::traffic_message::TrafficMessage;
 use crate::facts::{Fact, Topic};
@@ -16,6 +15,7 @@ pub enum Measurement {
     Node(NodeStats),
     Traffic(Box<TrafficMessage>),
     ShardKeys(ShardKeyMessage),
+    Demand(DemandMessage),
     Backend(SharedBackendStats),
     /// The newest heartbeat of a backend, of at most [`crate::FACT_BYTES_MAX`].
     Heartbeat {
@@ -116,38 +116,24 @@ pub struct LimitMessage {
     pub is_needed: bool,
     /// True if the limit has made the responses quick, and they still are.
     pub is_proved: bool,
-    /// True if a response has just taken about the usual time.
-    pub is_undelayed: bool,
+    /// The usual response time, if a response has just taken about that long.
+    pub undelayed_millis: Option<u16>,
     /// True if the limit has just ended, because the backends have become slower.
     pub is_refuted: bool,
     /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
     /// the latest response was late, or 0 if none was.
     pub micros: u32,
-    /// The counter of a client that has sent a costly request, and the least work of that
-    /// request. That travels in steps of 10 ms, up to about 40 seconds.
-    pub cause: Option<(u16, Duration)>,
 }
-
-const WORK_STEP: Duration = Duration::from_millis(10);
-
-/// The flags leave twelve bits for the work.
-const FLAG_BITS: u32 = 4;
-const WORK_STEPS_MAX: u16 = u16::MAX >> FLAG_BITS;
 
 impl From<LimitMessage> for SharedBackendStats {
     fn from(message: LimitMessage) -> SharedBackendStats {
-        let (counter, steps) = message.cause.map_or((0, 0), |(counter, work)| {
-            let steps = work.div_duration_f32(WORK_STEP).round() as u16;
-            (counter, steps.clamp(1, WORK_STEPS_MAX))
-        });
         SharedBackendStats {
             key: message.key,
-            in_flight: counter,
+            in_flight: message.undelayed_millis.unwrap_or(0),
             responses: u16::from(message.is_needed)
                 | (u16::from(message.is_proved) << 1)
-                | (u16::from(message.is_undelayed) << 2)
-                | (u16::from(message.is_refuted) << 3)
-                | (steps << FLAG_BITS),
+                | (u16::from(message.undelayed_millis.is_some()) << 2)
+                | (u16::from(message.is_refuted) << 3),
             latency_micros: message.micros,
             ..SharedBackendStats::default()
         }
@@ -156,15 +142,13 @@ impl From<LimitMessage> for SharedBackendStats {
 
 impl From<SharedBackendStats> for LimitMessage {
     fn from(record: SharedBackendStats) -> LimitMessage {
-        let steps = u32::from(record.responses >> FLAG_BITS);
         LimitMessage {
             key: record.key,
             is_needed: record.responses & 1 != 0,
             is_proved: record.responses & 2 != 0,
-            is_undelayed: record.responses & 4 != 0,
+            undelayed_millis: (record.responses & 4 != 0).then_some(record.in_flight),
             is_refuted: record.responses & 8 != 0,
             micros: record.latency_micros,
-            cause: (steps > 0).then_some((record.in_flight, steps * WORK_STEP)),
         }
     }
 }
@@ -180,6 +164,7 @@ impl Measurement {
             Measurement::Traffic(_) => 1,
             Measurement::ShardKeys(message) => message.key(),
             Measurement::Backend(SharedBackendStats { key, .. })
+            | Measurement::Demand(DemandMessage { key, .. })
             | Measurement::Heartbeat { key, .. } => *key,
         }
     }
@@ -188,6 +173,10 @@ impl Measurement {
 impl Fact for Measurement {
     const TOPIC: Topic = Topic::Measurements;
     const LASTS: bool = false;
+
+    fn is_new_kind(&self) -> bool {
+        matches!(self, Measurement::ShardKeys(_) | Measurement::Demand(_))
+    }
 
     fn put(&self, to: &mut Vec<u8>) {
         match self {
@@ -210,6 +199,10 @@ impl Fact for Measurement {
             }
             Measurement::ShardKeys(message) => {
                 to.push(16);
+                message.put(to);
+            }
+            Measurement::Demand(message) => {
+                to.push(17);
                 message.put(to);
             }
             Measurement::Heartbeat { json, .. } => {
@@ -249,6 +242,7 @@ impl Fact for Measurement {
             }),
             2 => Measurement::Traffic(Box::new(TrafficMessage::read(from)?)),
             16 => Measurement::ShardKeys(ShardKeyMessage::read(from)?),
+            17 => Measurement::Demand(DemandMessage::read(key, from)?),
             3 => {
                 let length = usize::from(from.u16()?);
                 let json = from.bytes(length)?.to_vec();
@@ -310,23 +304,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn limit_message_keeps_its_flags_beside_the_work_of_a_cause() {
-        for (millis, arrives) in [(1, 10), (1234, 1230), (100_000, 40_950)] {
-            let message = |millis| LimitMessage {
-                key: 1,
-                is_needed: true,
-                is_proved: false,
-                is_undelayed: true,
-                is_refuted: false,
-                micros: 7,
-                cause: Some((4100, Duration::from_millis(millis))),
-            };
-            let record = SharedBackendStats::from(message(millis));
-            assert_eq!(LimitMessage::from(record), message(arrives));
-        }
-    }
-
     proptest! {
         #[test]
         fn measurements_decode_to_what_was_encoded(
@@ -352,7 +329,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_are_rejected_or_encode_to_the_same_bytes(
-            kind in prop::sample::select(vec![1_u8, 3, 4, 5, 6]), bytes: Vec<u8>,
+            kind in prop::sample::select(vec![1_u8, 3, 4, 5, 6, 17]), bytes: Vec<u8>,
         ) {
             let mut reader = WireReader(&bytes);
             if let Ok(measurement) = Measurement::read(7, kind, &mut reader, 0) {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;
-use weir_base::key_load::{GroupKeys, KeyUsage};
+use weir_base::key_load::{DemandReport, GroupKeys, KeyUsage, OvertakenReport};
 use weir_fixtures::recorded::Recording;
 
 use crate::facts::{Fact, FactMessage};
@@ -177,7 +177,7 @@ fn samples() -> Vec<Sample> {
     all
 }
 
-fn fact_samples() -> [Sample; 4] {
+fn fact_samples() -> [Sample; 5] {
     let topics =
         AgentTopics::from_topics([(1, "drain"), (2, "down"), (3, "50%"), (4, "maxconn:9")]);
     let findings = vec![
@@ -202,6 +202,7 @@ fn fact_samples() -> [Sample; 4] {
             page(measurements.into()),
             PeerMessage::Measurements,
         ),
+        facts("demand", page(vec![demand()]), PeerMessage::Measurements),
     ]
 }
 
@@ -224,6 +225,27 @@ fn facts<F: Fact>(
         body: [vec![F::TOPIC as u8], message.bytes()].concat(),
         message: Some(received_as(message)),
     }
+}
+
+fn demand() -> (u64, Option<Measurement>) {
+    let report = |client| DemandReport {
+        url: 2,
+        client,
+        usual_micros: 12,
+        waited: 3,
+        ended: 4,
+        work_micros: 5,
+        certainty_permille: 6,
+        overtaken: OvertakenReport {
+            requests: 7,
+            mean_millis: 8,
+            rms_millis: 9,
+            longest_millis: 10,
+        },
+    };
+    let reports = vec![report(Some(11)), report(None)];
+    let message = DemandMessage { key: 1, reports };
+    (message.key, Some(Measurement::Demand(message)))
 }
 
 fn measurements() -> [Measurement; 6] {

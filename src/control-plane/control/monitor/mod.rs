@@ -205,6 +205,8 @@ impl Monitor {
             let of_limits = limits.messages(unix_micros()).into_iter();
             let records = of_limits.map(|limit| Measurement::Backend(limit.into()));
             exchange.unsent.extend(records);
+            let demands = limits.demands().into_iter();
+            exchange.unsent.extend(demands.map(Measurement::Demand));
         }
         exchange.plan(book, measuring, now);
         if nodes <= SMALL_CLUSTER || report.requests > 0 || measured.is_multiple_of(2) {
@@ -273,6 +275,7 @@ impl Monitor {
                 Measurement::Node(figures) => state.book.see(node, figures, now),
                 Measurement::Traffic(report) => state.traffic.record(node, *report, now),
                 Measurement::ShardKeys(message) => self.0.shard_keys.receive(node, message),
+                Measurement::Demand(message) => state.limits.add_demand(&message, unix_micros()),
                 Measurement::Backend(figures) => {
                     if state.book.record(node, figures, now) {
                         state.exchange.heard.insert(figures.key);

@@ -1,11 +1,18 @@
 //! Compares a monitor that follows changes with one that begins with the last table.
 
+use std::collections::BTreeSet;
+use std::task::Waker;
+
 use weir_balance::backends::availability::ExchangeResult;
+use weir_balance::backends::queue::claim::{Claim, UrlName};
+use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, Wakeups};
 use weir_balance::route::site::{EndedRequest, RoutePosition};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
+use weir_base::slab::Key;
 use weir_cluster::NodeStats;
 use weir_cluster::facts::Fact as _;
+use weir_config::{Priority, QueueOrder};
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
@@ -215,6 +222,43 @@ async fn adaptive_limit_stays_while_another_node_needs_it_for_the_same_group() {
     };
     assert!(is_limited(&table, 2) && !is_limited(&unheard, 2));
     assert!(!is_limited(&table, 600));
+}
+
+#[tokio::test]
+async fn requests_under_an_adaptive_limit_are_reported_once_beside_its_need() {
+    let monitor = new_monitor();
+    let table = table_with("requests_max = 'auto'\nbackends = ['10.0.0.1:80']");
+    monitor.adopt(&table);
+    let (group, now_micros) = (&table.groups[0], unix_micros());
+    let usual = Duration::from_millis(50);
+    group.auto_limit().resume(group, 4, usual, 1, now_micros);
+    let request = TicketRequest {
+        subqueue: SubqueueId {
+            is_throttled: true,
+            ..SubqueueId::new(group.slot())
+        },
+        waiter: Waiter::Client(Key::new(0, 0)),
+        claim: Claim::from_hash(7, Priority::Normal).with_class(0.into()),
+        url: UrlName::default(),
+        order: QueueOrder::Auto,
+        now_micros,
+    };
+    let wakeups = Wakeups::new(Waker::noop().clone());
+    let _ticket = group.queue().waiting.enter(request, &wakeups, 1).unwrap();
+    let other = Measurement::Node(NodeStats::default());
+    monitor.record(&peer(0), [other].into_iter());
+    for expected in [&[(Some(7), 1), (None, 1)][..], &[]] {
+        monitor.measure();
+        let sent = monitor.measurements(1);
+        let keys: BTreeSet<u64> = sent.iter().map(Measurement::key).collect();
+        assert_eq!(keys.len(), sent.len(), "one would replace another");
+        let reports = sent.into_iter().flat_map(|one| match one {
+            Measurement::Demand(message) => message.reports,
+            _ => Vec::new(),
+        });
+        let waited: Vec<_> = reports.map(|one| (one.client, one.waited)).collect();
+        assert_eq!(waited, expected);
+    }
 }
 
 /// Returns the monitor and the table of a node in one of two zones, which has had these requests.

@@ -125,6 +125,47 @@ fn ten_nodes_contain_a_client_that_turns_from_cheap_requests_to_costly_ones() {
     assert_served(&site.run(&flood, 180..280, ""), 0.8);
 }
 
+/// Each node saw too few of the costly requests, and the cheap ones kept the backends delayed.
+#[test]
+#[ignore = "takes a while"]
+fn nodes_contain_a_flood_of_one_url_from_many_addresses_that_turns_costly() {
+    let site = FloodedSite {
+        nodes: 5,
+        backends: 3,
+        workers: 2,
+        rate: 2.0,
+        millis: 400,
+    };
+    let source = "url = 5, keys = 200, patience = '30s'";
+    let flood = format!(
+        "{source}, rate = 18, lasts = '120s', {} }},\n\
+         {{ name = 'costly', at = '180s', measured = false, {source}, rate = 1.2, {}",
+        work(400),
+        work(6000),
+    );
+    assert_served(&site.run(&flood, 180..300, ""), 0.8);
+}
+
+/// A cap on the main page kept it at a fifth of its requests, in favour of two rare ones.
+#[test]
+#[ignore = "takes a while"]
+fn main_page_gets_no_cap_if_all_pages_become_slower_after_a_burst() {
+    let site = FloodedSite {
+        nodes: 10,
+        backends: 3,
+        workers: 24,
+        rate: 2.0,
+        millis: 250,
+    };
+    let burst = format!(
+        "url = 5, keys = 200, rate = 100, lasts = '10s', patience = '30s', {} }},\n\
+         {{ name = 'main', url = 0, rate = 18",
+        work(1000),
+    );
+    let slower = "[[failure]]\nkind = 'delay'\ncount = 3\nby = '1s'\nat = '60s'";
+    assert_served(&site.run(&burst, 140..200, slower), 0.9);
+}
+
 #[test]
 #[ignore = "takes a while"]
 fn limit_lasts_while_the_smaller_of_two_floods_goes_on() {

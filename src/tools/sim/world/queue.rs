@@ -130,18 +130,17 @@ impl World<'_> {
     pub(super) fn report_limits(&self) {
         let now_micros = self.micros();
         let groups = self.balancers.iter().map(|balancer| balancer.group());
-        let limits = groups
-            .filter(|group| group.has_auto_limit())
-            .map(|group| group.auto_limit());
-        for (sender, limit) in limits.clone().enumerate() {
-            let (report, cause) = (limit.report(now_micros), limit.report_cause());
-            for (_, other) in limits.clone().enumerate().filter(|(at, _)| *at != sender) {
+        let groups = groups.filter(|group| group.has_auto_limit()).enumerate();
+        for (sender, group) in groups.clone() {
+            let limit = group.auto_limit();
+            let report = limit.report(now_micros);
+            let demand = limit.report_demand(group.history());
+            for (_, other) in groups.clone().filter(|(at, _)| *at != sender) {
+                let limit = other.auto_limit();
                 if let Some(report) = report {
-                    other.receive(report, now_micros);
+                    limit.receive(report, now_micros);
                 }
-                if let Some(cause) = cause {
-                    other.receive_cause(cause);
-                }
+                limit.receive_demand(&demand, other.history(), now_micros);
             }
         }
     }

@@ -22,7 +22,7 @@ use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
 };
 use crate::backends::queue::caps::{BackendPressure, Restraint};
-use crate::backends::queue::causes::WorkSample;
+use crate::backends::queue::demand::WorkSample;
 
 /// How long a response from behind a backlog is awaited.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
@@ -150,13 +150,16 @@ impl ActiveLimit {
             LimitPhase::Behind | LimitPhase::Testing => false,
         };
         // A delay that matters to clients would not show in a slow class.
-        let is_undelayed = |class| {
-            self.classes[class].queued_for(now) < REPORT_INTERVAL
-                && self.classes.usual_or_max(class) < self.evidence.patience / 4
+        let undelayed = |class| {
+            let times = self.classes[class];
+            let usual = times
+                .usual()
+                .filter(|usual| *usual < self.evidence.patience / 4);
+            usual.filter(|_| times.queued_for(now) < REPORT_INTERVAL)
         };
         (is_own && now < self.deadline && !self.is_refuted(now)).then_some(LimitNeed {
             is_proved: self.is_proved() && self.proof.is_quick(now),
-            is_undelayed: self.classes.reference(now).is_some_and(is_undelayed),
+            undelayed: self.classes.reference(now).and_then(undelayed),
             patience: self.evidence.patience,
         })
     }
@@ -206,6 +209,7 @@ impl ActiveLimit {
             } else {
                 times.usual()
             },
+            usual_share: self.classes.usual_share(request.class),
             has_response: took.is_some(),
             was_behind_backlog: request.is_behind_backlog,
         }
@@ -256,9 +260,11 @@ impl ActiveLimit {
         self.classes.add_late(classes);
     }
 
-    /// Records which classes were nearly always prompt before the limit.
-    pub(super) fn set_reliable(&mut self, classes: ClassSet) {
-        self.classes.set_reliable(classes.with(self.evidence.class));
+    /// Records which classes were nearly always prompt before the limit, and their shares of the
+    /// requests.
+    pub(super) fn set_history(&mut self, reliable: ClassSet, usual_shares: [f32; CLASSES]) {
+        self.classes
+            .set_history(reliable.with(self.evidence.class), usual_shares);
     }
 
     /// Records that a client has left early. Its class may be what fills the backends, and each of
@@ -501,10 +507,10 @@ impl ActiveLimit {
         }
     }
 
-    /// Records that another node has had a response without a delay.
-    pub(super) fn note_undelayed_peer(&mut self, now: Duration) {
+    /// Records that another node has had a response in about its `usual` time.
+    pub(super) fn note_undelayed_peer(&mut self, usual: Duration, now: Duration) {
         if let Some(class) = self.classes.reference(now) {
-            self.classes[class].note_undelayed_peer(now);
+            self.classes[class].note_undelayed_peer(usual, now);
         }
     }
 

@@ -26,6 +26,9 @@ const STALE_ROUNDS: u32 = 3;
 /// When classes are compared, the time of a response counts double once it is this old.
 const DOUBLING_AGE: Duration = Duration::from_secs(16);
 
+/// The usual times of two nodes may differ by this much, and by a factor of two.
+const USUAL_MARGIN: Duration = Duration::from_millis(20);
+
 /// A class has become slow if even its best time is this many usual ones.
 const SLOWED_FACTOR: u32 = 4;
 
@@ -212,8 +215,12 @@ impl ClassTimes {
         self.intolerable = self.delay;
     }
 
-    /// Records that another node has had an undelayed response, so the backends are not slower.
-    pub(super) fn note_undelayed_peer(&mut self, now: Duration) {
+    /// Records that another node has had a response in about its `usual` time, so the backends are
+    /// not slower. That does not follow if the node has got used to slower backends.
+    pub(super) fn note_undelayed_peer(&mut self, usual: Duration, now: Duration) {
+        if self.usual.is_some_and(|own| usual > 2 * own + USUAL_MARGIN) {
+            return;
+        }
         self.restart_delay(now);
         self.base = self.base.min(self.usual.or(self.base));
     }

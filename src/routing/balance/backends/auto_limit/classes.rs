@@ -28,6 +28,8 @@ pub(super) struct LimitedClasses {
     bypassing: ClassSet,
     bypassing_end: Duration,
     times: [ClassTimes; CLASSES],
+    /// The share of the requests that each had before the limit, at most.
+    usual_shares: [f32; CLASSES],
     /// How long clients wait before they give up.
     patience: Duration,
 }
@@ -41,6 +43,7 @@ impl LimitedClasses {
             bypassing: ClassSet::default(),
             bypassing_end: Duration::ZERO,
             times,
+            usual_shares: [1.0; CLASSES],
             patience,
         }
     }
@@ -62,8 +65,13 @@ impl LimitedClasses {
         self.add(classes);
     }
 
-    pub(super) fn set_reliable(&mut self, classes: ClassSet) {
-        self.reliable = classes;
+    pub(super) fn set_history(&mut self, reliable: ClassSet, usual_shares: [f32; CLASSES]) {
+        self.reliable = reliable;
+        self.usual_shares = usual_shares;
+    }
+
+    pub(super) fn usual_share(&self, class: UrlClass) -> f32 {
+        self.usual_shares[class.index()]
     }
 
     pub(super) fn set_bypassing(&mut self, classes: ClassSet, now: Duration) {

@@ -28,6 +28,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, BackendSlot};
+use weir_base::key_load::DemandReport;
 use weir_config::RequestsMax;
 use weir_state::LimitPhase;
 
@@ -38,10 +39,9 @@ use self::state::{Conclusion, LimitState, SlotEnd};
 use self::window::SentRequest;
 use super::attempt::AbandonedWork;
 use super::availability::ClientMark;
-use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
+use super::judgement::{ClassSet, GroupHistory, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
 use super::queue::caps::BackendPressure;
-pub use super::queue::causes::CauseReport;
 use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
@@ -195,7 +195,7 @@ impl AutoLimit {
     /// Returns the report of this second for the other nodes of a cluster, if there is one.
     #[must_use]
     pub fn report(&self, now_micros: u64) -> Option<LimitReport> {
-        if self.limited_classes().is_empty() && self.watched.load(Relaxed) == 0 {
+        if !self.is_active() && self.watched.load(Relaxed) == 0 {
             return None;
         }
         self.change(now_micros, LimitState::report)
@@ -209,25 +209,38 @@ impl AutoLimit {
         }
     }
 
-    /// Returns what this node has newly learned about a cause of the overload, for the others.
+    /// Reports whether it applies to any request.
     #[must_use]
-    pub fn report_cause(&self) -> Option<CauseReport> {
-        if self.limited_classes().is_empty() {
-            return None;
-        }
-        self.queue.take_cause_report()
+    pub fn is_active(&self) -> bool {
+        !self.limited_classes().is_empty()
     }
 
-    /// Records what another node has learned about a cause, if that sends requests here too.
-    pub fn receive_cause(&self, report: CauseReport) {
-        if !self.limited_classes().is_empty() {
-            self.queue.record_cause_report(report);
+    /// Returns the requests that the other nodes do not know yet. They need those to find the
+    /// causes of the overload. `history` is that of the group.
+    #[must_use]
+    pub fn report_demand(&self, history: &GroupHistory) -> Vec<DemandReport> {
+        if !self.is_active() {
+            return Vec::new();
+        }
+        self.queue.with_demand(|table| table.take_reports(history))
+    }
+
+    /// Adds the requests of another node to those of this one, while the limit is active.
+    pub fn receive_demand(
+        &self,
+        reports: &[DemandReport],
+        history: &GroupHistory,
+        now_micros: u64,
+    ) {
+        if self.is_active() {
+            self.queue
+                .with_demand(|table| table.add_reports(reports, history, now_micros));
         }
     }
 
     /// Ends the limit if `group` no longer has the key, so that its caps hold no request back.
     pub(super) fn end_if_turned_off(&self, group: &Group) {
-        if !self.limited_classes().is_empty() && !group.has_auto_limit() {
+        if self.is_active() && !group.has_auto_limit() {
             let now = self.state.lock().now();
             self.change(now.as_micros() as u64, |state| {
                 state.deactivate(Conclusion::TurnedOff);
@@ -239,7 +252,7 @@ impl AutoLimit {
     /// Lets time pass while requests wait: probes become due, and deadlines pass. Returns the
     /// state of the backends, if the limit uses caps now.
     pub(super) fn run_timers(&self, now_micros: u64) -> Option<BackendPressure> {
-        if self.limited_classes().is_empty() {
+        if !self.is_active() {
             return None;
         }
         let is_awaited = self
@@ -274,7 +287,7 @@ impl AutoLimit {
 
     /// Reports whether a backend may be silent only because it has yet to work off its backlog.
     pub(super) fn has_backlog(&self, backend: BackendSlot) -> bool {
-        if self.limited_classes().is_empty() {
+        if !self.is_active() {
             return false;
         }
         let state = self.state.lock();
@@ -399,7 +412,7 @@ impl AutoLimit {
         } else {
             POLL_MIN
         };
-        if sample.took < least || !group.has_auto_limit() || !self.limited_classes().is_empty() {
+        if sample.took < least || !group.has_auto_limit() || self.is_active() {
             return;
         }
         let is_quick = |class| {
@@ -564,7 +577,7 @@ impl LimitSlot {
         let queue = &self.limit.queue;
         // A cache hit has needed no worker.
         if work.has_response || work.took > LATE_MIN {
-            queue.record_work(&self.claim, work, now_micros);
+            queue.with_demand(|table| table.record(&self.claim, work, now_micros));
         }
         match room {
             Some(0) => {}

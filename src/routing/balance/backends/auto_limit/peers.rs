@@ -34,7 +34,8 @@
 //! | abandoned requests are awaited during a delay | 2 of 60 of those fail instead of none |
 //! | abandoned requests are awaited early (on one node too) | 4 of 12 of the hardest runs fail |
 //! | nodes leave a drain together | 12 of 30 of the hardest runs fail instead of 7 |
-//! | they share the work of causes | 7 points fewer in those runs |
+//! | they add up their requests | they blame different URLs, and 2 of 160 never recover |
+//! | a node that is used to a delay does not deny it | a slowdown leaves 40 % for a minute |
 //! | similar clients share their pauses | five addresses leave 51 % instead of 71 |
 //! | a cause is stopped during a delay | its requests keep the delay until it counts as normal |
 //! | a long delay counts from its own start | one that follows a short delay refutes the limit |
@@ -73,9 +74,9 @@ pub enum LimitReport {
 pub struct LimitNeed {
     /// True if the limit has made its responses quick, and they still are.
     pub is_proved: bool,
-    /// True if its quickest URL has just had a response in about the usual time. Without this, a
-    /// node that sees none for a while would take the queue for normal, and keep it full.
-    pub is_undelayed: bool,
+    /// The usual time of its quickest URL, if that has just had a response in about this time.
+    /// Without it, a node that sees none for a while would take the queue for normal.
+    pub undelayed: Option<Duration>,
     /// How long its clients waited before they gave up.
     pub patience: Duration,
 }
@@ -120,7 +121,7 @@ impl PeerLimits {
         let (patience, end) = self.latest?;
         (now < end).then_some(LimitNeed {
             is_proved: now < self.proof_end,
-            is_undelayed: false,
+            undelayed: None,
             patience,
         })
     }

@@ -14,7 +14,7 @@ use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
 use super::window::SentRequest;
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
-use crate::backends::queue::causes::WorkSample;
+use crate::backends::queue::demand::WorkSample;
 use crate::table::Group;
 
 /// The time between two tests.
@@ -101,8 +101,8 @@ impl LimitState {
             }
             LimitReport::Need(need) => {
                 self.peers.receive(need, self.now);
-                if let Some(active) = self.active.as_mut().filter(|_| need.is_undelayed) {
-                    active.note_undelayed_peer(self.now);
+                if let Some((active, usual)) = self.active.as_mut().zip(need.undelayed) {
+                    active.note_undelayed_peer(usual, self.now);
                 }
             }
             LimitReport::Delay(delay) => {
@@ -267,7 +267,8 @@ impl LimitState {
         let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
         active.add_late_classes(detector.late_classes(1));
         let is_reliable = |class: &UrlClass| group.history().is_prompt(*class);
-        active.set_reliable(ClassSet::ALL.iter().filter(is_reliable).collect());
+        let shares = group.history().usual_shares(self.now.as_micros() as u64);
+        active.set_history(ClassSet::ALL.iter().filter(is_reliable).collect(), shares);
         self.activate(active);
         self.log_start(group);
     }

@@ -132,7 +132,7 @@ fn slow_responses_without_a_queue_refute_the_limit() {
 fn peers(count: u32, now: Duration) -> PeerLimits {
     let need = LimitNeed {
         is_proved: false,
-        is_undelayed: false,
+        undelayed: None,
         patience: millis(2400),
     };
     let mut peers = PeerLimits::default();
@@ -238,10 +238,10 @@ fn delay_is_put_down_to_other_nodes_for_thirty_responses() {
 fn delay_stays_a_queue_while_another_node_has_quick_responses() {
     let mut active = begin(LimitPhase::Draining, None);
     let mut now = drain(&mut active, USUAL);
-    assert!(active.need(now).unwrap().is_undelayed);
+    assert!(active.need(now).unwrap().undelayed.is_some());
     for _ in 0..100 {
         active.follow(&peers(1, now), now);
-        active.note_undelayed_peer(now);
+        active.note_undelayed_peer(USUAL, now);
         active.note_waiting(true, now);
         let request = active.send(FIRST, page(), now).unwrap();
         now += millis(1000);
@@ -251,7 +251,22 @@ fn delay_stays_a_queue_while_another_node_has_quick_responses() {
     assert_eq!(active.conclusion(now), None);
     assert_eq!(active.size([FIRST].into_iter()), 1);
     let own = active.need(now).unwrap();
-    assert!(!own.is_undelayed, "it does not repeat what others report");
+    assert_eq!(own.undelayed, None, "it does not repeat what others report");
+}
+
+#[test]
+fn node_that_has_got_used_to_slower_backends_does_not_make_their_delay_a_queue() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let mut now = drain(&mut active, USUAL);
+    while active.conclusion(now).is_none() {
+        assert!(now < Duration::from_mins(2));
+        active.follow(&peers(1, now), now);
+        active.note_undelayed_peer(millis(1000), now);
+        let request = active.send(FIRST, page(), now).unwrap();
+        now += millis(1000);
+        active.record_response(request, millis(1000), now);
+    }
+    assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
 }
 
 #[test]

@@ -63,6 +63,17 @@ impl ClassTable {
         UrlClass::from(index as u64)
     }
 
+    /// Returns a number for the URLs of a class that is the same on every node. Their class need
+    /// not be, because it depends on which URLs came first.
+    pub(super) fn id(&self, class: UrlClass) -> u32 {
+        let owner = self.owners.get(class.index());
+        match owner.map_or(0, |owner| owner.load(Relaxed)) {
+            // The hash of an owner is odd.
+            0 => 2 * class.index() as u32,
+            owner => owner,
+        }
+    }
+
     #[inline]
     fn find_or_claim(&self, hash: u64, now_micros: u64) -> usize {
         let owner = (hash >> 32) as u32 | 1;

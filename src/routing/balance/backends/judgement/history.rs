@@ -19,7 +19,7 @@ use super::classifier::ClassTable;
 use super::ejection::{Ejection, Measure};
 use super::flood::FloodDetector;
 use super::url_class::{
-    CLASSES, ClassHistory, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
+    CLASSES, ClassHistory, ClassSet, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
 };
 
 /// Requests become misses once an earlier one has been without a response for this long. It is also
@@ -122,6 +122,29 @@ impl GroupHistory {
     pub fn classify(&self, host: &[u8], path: &[u8], now_micros: u64) -> UrlClass {
         let classes = self.0.classes.get_or_init(Box::default);
         classes.classify(host, path, now_micros)
+    }
+
+    /// Returns the share of the recent responses that each class may have had. It errs on the high
+    /// side if there were few, or so many that not all were counted.
+    pub(crate) fn usual_shares(&self, now_micros: u64) -> [f32; CLASSES] {
+        const COUNTED_MAX: f32 = 4000.0;
+        const DOUBT: f32 = 2.0;
+        let now = MilliStamp::from_micros(now_micros);
+        let counts = std::array::from_fn(|index| self.class((index as u64).into()).popularity(now));
+        let all: f32 = counts.iter().sum();
+        counts.map(|count| {
+            let most = if count < COUNTED_MAX { count } else { all };
+            (most + DOUBT) / (all + DOUBT)
+        })
+    }
+
+    /// Returns the number by which other nodes know the URLs of a class.
+    pub(crate) fn url_id(&self, class: UrlClass) -> u32 {
+        self.0.classes.get_or_init(Box::default).id(class)
+    }
+
+    pub(crate) fn class_with_id(&self, id: u32) -> Option<UrlClass> {
+        ClassSet::ALL.iter().find(|class| self.url_id(*class) == id)
     }
 
     /// Returns the usual time to the head of a response in a class, once it is known. Cache hits

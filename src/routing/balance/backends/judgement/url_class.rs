@@ -44,6 +44,9 @@ const PROMPT_OVERDUE_MAX: f32 = 0.25;
 const FIRST_RESPONSES: u16 = 8;
 const MEMORY_MILLIS: f32 = 30_000.0;
 
+/// A response counts for the popularity of its class for about this long.
+const POPULARITY_MILLIS: f32 = 180_000.0;
+
 /// The usual time does not rise for this long after a client has given up. Otherwise an incident
 /// that lasts would become the norm.
 const FROZEN_MILLIS: u32 = 5000;
@@ -155,10 +158,9 @@ pub(super) struct ClassHistory {
     /// The geometric mean of the time to the head, in milliseconds; 0 before the first response.
     usual: AtomicF32,
     usual_updated: AtomicStamp,
-    /// The share of the responses that have needed a worker, and the mean of the logarithms of
-    /// their times multiplied by that share.
-    work_share: AtomicF32,
-    work_log: AtomicF32,
+    /// A decaying count of its responses until then, of which it samples at most 100 a second.
+    popularity: AtomicF32,
+    work: WorkAverages,
     /// Number of responses in `usual`, up to [`FIRST_RESPONSES`].
     responses: AtomicU16,
     /// Decaying counts of the samples, of their misses, and of the overdue ones among those.
@@ -178,14 +180,23 @@ pub(super) struct ClassHistory {
     pub(super) waits: UsualWaits,
 }
 
+/// The responses of a class that have needed a worker.
+#[derive(Default)]
+struct WorkAverages {
+    share: AtomicF32,
+    /// The mean of the logarithms of their times, multiplied by their share.
+    log: AtomicF32,
+}
+
 impl ClassHistory {
     /// Forgets what is normal, because other URLs have the class from now on.
     pub(super) fn start_over(&self, now: MilliStamp) {
         self.waits.start_over(now);
         for average in [
             &self.usual,
-            &self.work_share,
-            &self.work_log,
+            &self.popularity,
+            &self.work.share,
+            &self.work.log,
             &self.samples,
             &self.misses,
             &self.overdue,
@@ -214,6 +225,12 @@ impl ClassHistory {
         self.usual_updated.age(now)
     }
 
+    /// Returns about how many responses it has had in the last minutes.
+    pub(super) fn popularity(&self, now: MilliStamp) -> f32 {
+        let age = self.response_age(now) as f32;
+        self.popularity.get() * (1.0 - age / POPULARITY_MILLIS).max(0.0)
+    }
+
     /// Reports whether working backends serve most requests in time, unlike long polls.
     pub(super) fn is_usually_served(&self) -> bool {
         self.surprise() > 0.5
@@ -232,11 +249,11 @@ impl ClassHistory {
     /// Returns the usual time of the requests that need a worker, if the class also has cache hits.
     /// Those would make it look quick, and go on while the backends are full.
     pub(super) fn mixed_work_millis(&self) -> Option<u32> {
-        let share = self.work_share.get();
+        let share = self.work.share.get();
         if !(MIXED_SHARE_MIN..=1.0 - MIXED_SHARE_MIN).contains(&share) {
             return None;
         }
-        let millis = (self.work_log.get() / share).exp().ceil() as u32;
+        let millis = (self.work.log.get() / share).exp().ceil() as u32;
         (millis < POLL_MILLIS_MIN).then_some(millis)
     }
 
@@ -383,6 +400,7 @@ impl ClassHistory {
             .note_response(millis >= self.overdue_millis() as f32, now);
         let is_work = millis >= WORK_MILLIS_MIN as f32;
         let elapsed = self.usual_updated.age(now) as f32;
+        self.popularity.set(self.popularity(now) + 1.0);
         self.usual_updated.set(now);
         let usual = match self.usual.get() {
             0.0 => millis,
@@ -403,8 +421,8 @@ impl ClassHistory {
             .set(usual * (millis / usual).min(OVERDUE_FACTOR).powf(step));
         let work = f32::from(is_work);
         for (average, value) in [
-            (&self.work_share, work),
-            (&self.work_log, work * millis.ln()),
+            (&self.work.share, work),
+            (&self.work.log, work * millis.ln()),
         ] {
             average.set(average.get() + (value - average.get()) * step);
         }

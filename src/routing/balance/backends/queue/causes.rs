@@ -1,13 +1,10 @@
 //! Finds the clients and URL classes that make others wait under the adaptive limit.
 //!
 //! The mean wait in a queue is proportional to the sum of `rate * work^2` over all kinds of
-//! requests (the formula of Pollaczek and Khinchine). That product is the *weight* of a kind. The
-//! causes are the slowest kinds that together have most of the weight. A cap does not hide its
-//! cause, because the rate includes the requests that wait for it.
-//!
-//! The work of a request is its response time minus the delay that all requests had at that time.
-//! That is only a guess while the delay is long. But a request has left the queue once its
-//! backend has responded to a later one, so the time for which it is *overtaken* is a lower bound.
+//! requests (the formula of Pollaczek and Khinchine). That product is the *weight* of a kind, and
+//! `rate * work` is its *load*. The causes are the slowest kinds that together have most of the
+//! weight. A cap does not hide its cause, because the [rate](super::demand) includes the requests
+//! that wait for it.
 //!
 //! A client that differs from the other users of a URL is judged separately, so that its flood does
 //! not get a page capped for everyone.
@@ -20,38 +17,33 @@
 //! | and gives way to no flood of quick requests | up to 37 points are lost |
 //! | a heavier cause hides no slow URL | a slowdown beside a flood leaves 10 to 50 % |
 //! | a capped URL need be only a little slower | it loses its cap whenever there is a delay |
+//! | a quick, usual URL is no cause beside a heavier one | 2 of 120 hard floods relapse, not 0 |
+//! | nor is the main page | it is paused in a slowdown, which costs 10 to 35 points |
+//! | a flooded URL is a cause in a cluster | 3 of 120 hard floods relapse; 2 points are lost |
+//! | but only if it has surged | an honest one gets 5 % for good after a slowdown |
+//! | or its few heavy clients | five clients on the main page cost 25 points |
+//! | so is the heaviest suspect in a long delay | 2 of 120 are never contained |
+//! | a client's costliest request is chance | 3 of those relapse |
 //! | overtaken time is work | a flood can hide costly requests among cheap ones |
-//! | but for a URL only in a flood | a page with a few polls gets about 40 % instead of 85 |
-//! | in a long delay, the heaviest are causes | 16 of 240 hard floods failed instead of 9 |
+//! | but not for a URL beside a larger cause | a page with a few slow requests loses 13 points |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
-//! makes all requests long, and a node of a cluster sees too few of them. And reporting
-//! URL classes to other nodes, which then confirmed each other that an honest one was slow.
+//! makes all requests long.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::caps::BackendPressure;
 use super::claim::{Claim, KeyIndex};
+use super::demand::{Demand, DemandTable, UrlDemand, WORK_MAX};
 use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
-use crate::backends::judgement::{ClassSet, WORK_MILLIS_MIN};
+use crate::backends::judgement::ClassSet;
 
-/// The weight of a request falls by a factor of e in this many seconds. Each of ten nodes may see
-/// a costly client only once in ten seconds.
-const MEMORY: f64 = 45.0;
-
-/// To estimate the delay of a request, responses count from this long before its end, or from its
-/// start if that is earlier.
-const DELAY_MEMORY: Duration = Duration::from_secs(5);
-
-/// To find a long delay, they count for longer, because a node then gets few.
+/// To find a long delay, responses count for this long, because a node then gets few.
 const LONG_DELAY_MEMORY: Duration = Duration::from_secs(20);
-
-/// A request that has met a delay of this many seconds counts half for the work of its kind.
-const UNCERTAIN_DELAY: f64 = 0.5;
 
 /// The causes are enough once they have this share of the weight.
 const ENOUGH_SHARE: f64 = 0.7;
@@ -64,38 +56,17 @@ const MAJOR_SHARE: f64 = 0.25;
 /// A cause keeps its cap until it misses those shares by this much.
 const HYSTERESIS: f64 = 0.12;
 
-/// Longer requests weigh as much as those of this many seconds, because they may be long polls.
-const WORK_MAX: f64 = 3.0;
-
-/// An overtaken request counts with at most this many seconds, because it may hang.
-const OVERTAKEN_MAX: f64 = 20.0;
-
-/// The overtaken times are averaged with this many quick requests, because one may be chance.
-const CHANCE_REQUESTS: f64 = 2.0;
-
-/// A long poll is overtaken for at least this share of its time, unlike a request in a backlog.
-const POLL_OVERTAKEN_SHARE: f64 = 0.8;
-
-/// A URL class is being held back if this many times as many requests wait as get through.
-const HELD_BACK_FACTOR: f64 = 1.5;
-
 /// A URL class is far slower than another, or than usual, by this factor.
 const SLOW_URL_FACTOR: f64 = 2.0;
 
 /// One that has a cap counts as this many times as slow.
 const CAPPED_URL_MARGIN: f64 = 1.6;
 
-/// The certainty of the work that another node reports.
-const PEER_CERTAINTY: f64 = 0.25;
-
-/// The share with which it counts as overtaken, because there may be ten nodes.
-const PEER_SHARE: f64 = 0.1;
-
 /// A client is far slower than the other users of a URL class by this factor.
 const SLOW_CLIENT_FACTOR: f64 = 1.6;
 
-/// Other nodes learn of a request that was overtaken for this many times its usual time.
-const REPORTED_FACTOR: f64 = 4.0;
+/// A client may explain the surge of a URL class if it sends this share of its requests.
+const HEAVY_CLIENT_SHARE: f64 = 1.0 / 16.0;
 
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
@@ -114,80 +85,22 @@ const SLOW_WORK: f64 = 0.7;
 /// Clients would not wait for ordinary requests that need this share of their patience.
 const HARMFUL_SHARE: f64 = 0.7;
 
-/// Rates are reliable once the counts cover this many seconds.
-const SPAN_MIN: f64 = 10.0;
+type Suspects = BTreeMap<KeyIndex, Suspect>;
 
-/// The number of clients that are remembered. One that uses several URL classes counts for each.
-const CLIENTS_MAX: usize = 64;
-
-/// A request under the adaptive limit that a backend has worked on.
-#[derive(Clone, Copy)]
-pub(crate) struct WorkSample {
-    pub(crate) took: Duration,
-    /// For how long it was in flight after its backend had responded to a later request.
-    pub(crate) overtaken: Duration,
-    /// The time of its class before the limit.
-    pub(crate) usual: Option<Duration>,
-    /// False if weir has stopped waiting, so that the request may take longer.
-    pub(crate) has_response: bool,
-    /// True if it was sent while its backend had a backlog.
-    pub(crate) was_behind_backlog: bool,
-}
-
-/// The least work of a costly request. Each of many nodes sends too few to find their cause alone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CauseReport {
-    /// The counter of the client, which is the same on all nodes.
-    pub counter: u16,
-    pub work: Duration,
-}
-
-/// The recent requests of a group. All times are in seconds, unless their names say otherwise.
+/// The causes of the overload of a group. Times are in seconds.
 #[derive(Default)]
-pub(crate) struct CauseFinder {
-    urls: BTreeMap<KeyIndex, UrlDemand>,
-    /// By URL class and client.
-    clients: BTreeMap<(KeyIndex, KeyIndex), Demand>,
-    aged_micros: u64,
+pub(super) struct CauseFinder {
+    demand: DemandTable,
     polls: UsualPolls,
     /// The latest causes.
-    found: BTreeMap<KeyIndex, Suspect>,
-    /// True if one of those may be a flood.
+    found: Suspects,
+    /// True if one of them may be a flood.
     has_harmful_cause: bool,
     /// The reviews at which others were held up, minus those at which they were not.
     held_up: u32,
     /// True if they were at the last one.
     is_held_up: bool,
     presence: CausePresence,
-    report: Option<CauseReport>,
-    /// The time that the counts cover, which is less than [`MEMORY`] at first.
-    span: f64,
-}
-
-#[derive(Default)]
-struct UrlDemand {
-    demand: Demand,
-    usual: Option<f64>,
-    /// About the least that its latest responses took.
-    latest: Option<f64>,
-    responded_micros: u64,
-    /// The longest overtaken time since the last review, with its client.
-    costliest: Option<(Duration, KeyIndex)>,
-}
-
-/// The recent requests of a client or URL class.
-#[derive(Clone, Copy, Default)]
-struct Demand {
-    waited: f64,
-    ended: f64,
-    /// The sums for a weighted geometric mean of the work of those that have ended. Such a mean is
-    /// hardly moved by the few that have met a sudden delay.
-    work_logs: f64,
-    certainty: f64,
-    /// The sums for the root mean square of the times for which they were overtaken. These include
-    /// the requests that other nodes have reported.
-    overtaken_squares: f64,
-    timed: f64,
 }
 
 /// A client or URL class that may be a cause.
@@ -200,6 +113,8 @@ struct Suspect {
     weight: f64,
     /// The backend time that its requests need together.
     load: f64,
+    /// Its requests to one URL class.
+    demand: Demand,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -221,77 +136,14 @@ impl CauseFinder {
         &mut self.polls
     }
 
+    pub(super) fn demand(&mut self) -> &mut DemandTable {
+        &mut self.demand
+    }
+
     pub(super) fn count_waiting(&mut self, claim: &Claim, now_micros: u64) {
-        self.age(now_micros);
+        self.polls.suspend(now_micros);
         self.presence.note_request(claim, now_micros);
-        self.add(claim, |demand| demand.waited += 1.0);
-    }
-
-    pub(crate) fn record(&mut self, claim: &Claim, sample: WorkSample, now_micros: u64) {
-        self.age(now_micros);
-        let took = sample.took.as_secs_f64();
-        // A longer time was probably learned behind a backlog.
-        let usual = sample
-            .usual
-            .filter(|usual| *usual < AbandonedWork::HELD_MAX);
-        let usual = usual.map(|usual| usual.as_secs_f64());
-        // Without another response, a delay is more likely than more work.
-        let delay = self
-            .delay(sample.took.max(DELAY_MEMORY), now_micros)
-            .unwrap_or(took - usual.unwrap_or(took))
-            .max(0.0);
-        let least = usual.unwrap_or(f64::from(WORK_MILLIS_MIN) / 1000.0);
-        let mut work = (took - delay).max(least.min(took));
-        let url = self.urls.entry(claim.url()).or_default();
-        url.usual = usual;
-        if sample.has_response {
-            // One prompt response shows that there is no queue, but one late one may be costly.
-            url.latest = Some(took.min(took.midpoint(url.latest.unwrap_or(took))));
-            url.responded_micros = now_micros;
-        } else {
-            work = work.max(url.demand.work().unwrap_or(0.0));
-        }
-        // The delay of another backend says nothing about a backlog.
-        let doubt = if sample.was_behind_backlog {
-            took
-        } else {
-            delay
-        };
-        let certainty = 1.0 / (1.0 + doubt / UNCERTAIN_DELAY);
-        if sample.overtaken.as_secs_f64() > REPORTED_FACTOR * least {
-            url.costliest = url.costliest.max(Some((sample.overtaken, claim.key())));
-        }
-        self.add(claim, |demand| {
-            demand.ended += 1.0;
-            demand.add_work(work, certainty);
-            demand.add_overtaken(sample.overtaken, 1.0);
-        });
-    }
-
-    /// Returns a report that the other nodes have not got yet. Its work is never an estimate, with
-    /// which the nodes would confirm each other.
-    pub(crate) fn take_report(&mut self) -> Option<CauseReport> {
-        self.report.take()
-    }
-
-    /// Counts the work that another node has seen. It adds no request, so a client becomes a cause
-    /// only by what it sends to this node.
-    pub(crate) fn record_report(&mut self, report: CauseReport) {
-        let Some(key) = KeyIndex::from_bits(report.counter) else {
-            return;
-        };
-        let confirm = |demand: &mut Demand| {
-            demand.add_work(report.work.as_secs_f64(), PEER_CERTAINTY);
-            demand.add_overtaken(report.work, PEER_SHARE);
-        };
-        let uses = self.clients.iter_mut().filter(|((_, one), _)| *one == key);
-        let most_used = uses.max_by(|one, other| one.1.requests().total_cmp(&other.1.requests()));
-        if let Some(((url, _), own)) = most_used
-            && let Some(url) = self.urls.get_mut(url)
-        {
-            confirm(own);
-            confirm(&mut url.demand);
-        }
+        self.demand.count_waiting(claim, now_micros);
     }
 
     /// Returns the causes. Classes that may be `polls` are left out if their requests take very
@@ -303,65 +155,27 @@ impl CauseFinder {
         has_cap: impl Fn(KeyIndex) -> bool,
         now_micros: u64,
     ) -> Vec<KeyIndex> {
-        self.age(now_micros);
-        let mut suspects = BTreeMap::new();
-        for url in KeyIndex::urls().filter(|url| self.urls.contains_key(url)) {
-            self.add_suspects(url, &has_cap, &mut suspects);
+        self.demand.age(now_micros);
+        self.polls.suspend(now_micros);
+        let mut suspects = Suspects::new();
+        for (url, class) in self.demand.urls().filter(|(url, _)| url.class().is_some()) {
+            self.add_suspects(url, class, &has_cap, &mut suspects);
         }
-        let is_poll = |&key: &KeyIndex, suspect: &mut Suspect| {
-            let (rate, in_flight) = (suspect.requests / self.span, suspect.load / self.span);
-            let are_new_polls = key.is_in(polls) && self.takes_very_long(key);
-            are_new_polls || self.polls.are_usual(key, rate, in_flight)
-        };
-        let polls: Vec<_> = suspects
-            .extract_if(.., is_poll)
-            .map(|(key, _)| key)
-            .collect();
-        self.prepare_report(&suspects, &polls);
-        let mut suspects = Vec::from_iter(suspects);
-        suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
-        let total: f64 = suspects.iter().map(|(_, one)| one.weight).sum();
-        let least = suspects.last().map_or(0.0, |(_, one)| one.work);
-        let all = suspects.iter().map(|(_, one)| *one);
-        let quickest: Vec<_> = all
-            .filter(|one| one.work <= SLOW_URL_FACTOR * least)
-            .collect();
+        let clients = suspects.keys().copied().filter(|key| key.is_client());
+        self.demand.set_separate(clients.collect());
+        suspects.retain(|key, suspect| !self.is_poll(*key, *suspect, polls));
+        let are_others_late = self.held_up > 0 || pressure.is_late || pressure.is_delayed;
+        self.count_costly_requests(&mut suspects, |url| are_others_late || has_cap(url));
         self.found.clear();
-        let mut explained = 0.0;
-        // The share of the remaining suspects that have no cap.
-        let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
-        let mut uncapped: f64 = uncapped.map(|(_, one)| one.weight / total).sum();
-        self.has_harmful_cause = false;
-        for &(key, suspect) in &suspects {
-            let share = suspect.weight / total;
-            let margin = if has_cap(key) {
-                HYSTERESIS
-            } else {
-                uncapped -= share;
-                0.0
-            };
-            let share_min = match suspect.kind {
-                SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
-                _ => SHARE_MIN,
-            };
-            let is_needed = explained < ENOUGH_SHARE + margin && share > share_min;
-            // Slower requests may be polls, which must not hide a flood.
-            let is_harmful = suspect.is_harmful(pressure.patience);
-            // Nor must a flood that is held back hide a slow URL that now fills the backends.
-            let is_next =
-                suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
-            let is_hidden =
-                (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (share + uncapped);
-            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest, has_cap(key)) {
-                self.found.insert(key, suspect);
-                self.has_harmful_cause |= is_harmful && suspect.requests > FLOOD_REQUESTS_MIN;
-            }
-            explained += share;
-        }
+        self.add_slowest(&suspects, pressure.patience, &has_cap);
+        self.add_flooded(&suspects, pressure, &has_cap);
         // Such a delay blurs all estimates, and few clients would be served in it anyway.
-        let delay = self.delay(LONG_DELAY_MEMORY, now_micros).unwrap_or(0.0);
-        if pressure.is_delayed && 2.0 * delay > pressure.patience.as_secs_f64() {
-            self.add_heaviest(suspects, total);
+        let delay = self.demand.delay(LONG_DELAY_MEMORY, now_micros);
+        let is_long = delay.is_some_and(|delay| 2.0 * delay > pressure.patience.as_secs_f64());
+        if pressure.is_delayed && is_long {
+            let heaviest = largest(&suspects, |one| one.weight);
+            let heaviest = heaviest.filter(|(key, _)| self.leaves_others(*key, &suspects));
+            self.found.extend(heaviest);
         }
         self.found.keys().copied().collect()
     }
@@ -380,10 +194,10 @@ impl CauseFinder {
 
     /// Records which causes have requests waiting or in flight.
     pub(super) fn note_presence(&mut self, is_present: impl Fn(KeyIndex) -> bool, now_micros: u64) {
-        let workers = |one: &Suspect| one.requests / self.span * one.work.min(WORK_MAX);
+        let workers = |one: &Suspect| one.requests / self.demand.span() * one.work.min(WORK_MAX);
         let causes = self.found.iter().map(|(key, one)| (*key, workers(one)));
         let loads = causes.collect();
-        if self.span > SPAN_MIN {
+        if self.demand.has_reliable_rates() {
             self.presence.note_loads(&loads);
         }
         self.presence.review(&loads, is_present, now_micros);
@@ -395,7 +209,9 @@ impl CauseFinder {
         let is_unusual = |key| {
             let cause = self.found.get(&key);
             cause.is_some_and(|one| {
-                one.kind != SuspectKind::UsualUrl && one.requests > FLOOD_REQUESTS_MIN
+                // The requests of some customers may hang, with or without an overload.
+                let may_hang = one.load / one.requests > AbandonedWork::HELD_MAX.as_secs_f64();
+                one.kind != SuspectKind::UsualUrl && self.has_many_requests(one) && !may_hang
             })
         };
         self.presence.have_causes_gone(is_unusual) && !self.is_held_up
@@ -410,8 +226,11 @@ impl CauseFinder {
         } else {
             self.held_up.saturating_sub(1)
         };
-        self.polls
-            .review(is_held_up && pressure.has_small_windows && !self.has_harmful_cause);
+        let is_unexplained = self.held_up > 0 && !self.has_harmful_cause;
+        // Windows grow for a moment whenever a long request ends, which must not lessen the doubt.
+        if pressure.has_small_windows || !is_unexplained {
+            self.polls.review(is_unexplained);
+        }
     }
 
     /// Forgets the causes, but not the work of the clients and URL classes.
@@ -420,7 +239,7 @@ impl CauseFinder {
         self.held_up = 0;
         self.is_held_up = false;
         self.presence = CausePresence::default();
-        self.report = None;
+        self.demand.set_separate(Vec::new());
     }
 
     /// Reports whether a request is from a cause that has no ordinary traffic, which would go on
@@ -429,7 +248,7 @@ impl CauseFinder {
         self.found.iter().any(|(key, cause)| {
             claim.has(*key)
                 && (key.is_client() || cause.kind == SuspectKind::NewUrl)
-                && cause.requests > FLOOD_REQUESTS_MIN
+                && self.has_many_requests(cause)
         })
     }
 
@@ -442,88 +261,182 @@ impl CauseFinder {
             .any(|cause| cause.requests > FLOOD_FACTOR * cause.ended)
     }
 
-    /// Reports the costliest request of a suspect client since the last review, unless it is in a
-    /// class of `polls`.
-    fn prepare_report(&mut self, suspects: &BTreeMap<KeyIndex, Suspect>, polls: &[KeyIndex]) {
-        let costly = self.urls.iter_mut().filter_map(|(url, class)| {
-            let costliest = class.costliest.take();
-            costliest.filter(|(_, client)| suspects.contains_key(client) && !polls.contains(url))
-        });
-        if let Some((work, client)) = costly.max() {
-            let counter = client.to_bits();
-            self.report = Some(CauseReport { counter, work });
-        }
+    fn has_many_requests(&self, suspect: &Suspect) -> bool {
+        suspect.requests > FLOOD_REQUESTS_MIN * self.demand.nodes()
     }
 
-    /// Adds the heaviest of the `suspects` to the causes, until those have enough of the weight.
-    /// One is always left.
-    fn add_heaviest(&mut self, mut suspects: Vec<(KeyIndex, Suspect)>, total: f64) {
-        suspects.retain(|(key, _)| !self.found.contains_key(key));
-        suspects.sort_by(|one, other| other.1.weight.total_cmp(&one.1.weight));
-        suspects.pop();
-        for (key, suspect) in suspects {
-            let explained: f64 = self.found.values().map(|one| one.weight).sum();
-            if explained > ENOUGH_SHARE * total {
-                break;
-            }
-            self.found.insert(key, suspect);
-        }
-    }
-
-    /// Reports whether the requests of a class take as long as polls, even without a backlog.
-    fn takes_very_long(&self, url: KeyIndex) -> bool {
+    /// Reports whether a class consists of long polls: as many as before the overload, or very long
+    /// requests in a class that may be `polls`.
+    fn is_poll(&self, url: KeyIndex, suspect: Suspect, polls: ClassSet) -> bool {
+        let Some(class) = self.demand.url(url) else {
+            return false;
+        };
         // A flood of about that duration must not keep losing its cap.
         let is_cause = self.found.contains_key(&url);
         let margin = if is_cause { 1.5 } else { 1.0 };
         let least = margin * AbandonedWork::HELD_MAX.as_secs_f64();
-        self.urls.get(&url).is_some_and(|UrlDemand { demand, .. }| {
-            let is_long = demand.work().is_some_and(|work| work >= least);
-            demand.certainty >= 1.0
-                && is_long
-                && demand.overtaken(0.5) >= POLL_OVERTAKEN_SHARE * least
-        })
+        if url.is_in(polls) && class.demand().takes_at_least(least) {
+            return true;
+        }
+        // The beginning of a flood can look like polls, and so would the flood once it slows down.
+        let span = self.demand.span();
+        let rate = (suspect.requests / span).max(class.peak_rate() / 2.0);
+        let share = class.local_share();
+        self.polls
+            .are_usual(url, share * rate, share * suspect.load / span)
     }
 
-    /// Returns the delay that responses have had `within` this time. Only the quickest class
-    /// counts, because any other may have become slow by itself.
-    fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
-        let is_recent = |url: &&UrlDemand| {
-            Duration::from_micros(now_micros.abs_diff(url.responded_micros)) < within
-        };
-        let recent = self.urls.values().filter(is_recent);
-        let times = recent.filter_map(|url| url.latest.zip(url.usual));
-        let (took, usual) = times.min_by(|one, other| one.0.total_cmp(&other.0))?;
-        Some(took - usual)
+    /// Lets the few costly requests of a URL class count, if it `is_suspected`. Many honest classes
+    /// have some, so a cause with a larger load excuses them.
+    fn count_costly_requests(
+        &self,
+        suspects: &mut Suspects,
+        is_suspected: impl Fn(KeyIndex) -> bool,
+    ) {
+        let largest = largest(suspects, |one| one.load).map(|(key, _)| key);
+        let cause = largest.filter(|key| self.found.contains_key(key));
+        for (&key, suspect) in suspects {
+            if !key.is_client() && is_suspected(key) && cause.is_none_or(|cause| cause == key) {
+                suspect.work = suspect.work.max(suspect.demand.overtaken_rms());
+                suspect.weight = suspect.demand.weight(suspect.work);
+            }
+        }
+    }
+
+    /// Adds the slowest `suspects` to the causes, until those have enough of the weight.
+    fn add_slowest(
+        &mut self,
+        suspects: &Suspects,
+        patience: Duration,
+        has_cap: impl Fn(KeyIndex) -> bool,
+    ) {
+        let mut suspects: Vec<_> = suspects.iter().map(|(key, one)| (*key, *one)).collect();
+        suspects.sort_by(|one, other| other.1.work.total_cmp(&one.1.work));
+        let all = suspects.iter().map(|(_, one)| *one);
+        let total: f64 = all.clone().map(|one| one.weight).sum();
+        let requests: f64 = all.clone().map(|one| one.requests).sum();
+        let heaviest = all.clone().map(|one| one.weight).fold(0.0, f64::max);
+        let least = suspects.last().map_or(0.0, |(_, one)| one.work);
+        let quickest: Vec<_> = all
+            .filter(|one| one.work <= SLOW_URL_FACTOR * least)
+            .collect();
+        let mut explained = 0.0;
+        // The share of the remaining suspects that have no cap.
+        let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
+        let mut uncapped: f64 = uncapped.map(|(_, one)| one.weight / total).sum();
+        self.has_harmful_cause = false;
+        for (key, suspect) in suspects {
+            let share = suspect.weight / total;
+            let margin = if has_cap(key) {
+                HYSTERESIS
+            } else {
+                uncapped -= share;
+                0.0
+            };
+            // An ordinary page is more likely a victim of the heavier one.
+            let is_minor = suspect.kind == SuspectKind::UsualUrl && suspect.weight < heaviest;
+            // And a cap on the main page would cost more requests than it saves.
+            let of_requests = suspect.requests / requests;
+            let is_main = |class: &UrlDemand| of_requests > 0.5 && !class.is_surging(of_requests);
+            let is_victim =
+                suspect.work < SLOW_WORK && (is_minor || self.demand.url(key).is_some_and(is_main));
+            let share_min = match suspect.kind {
+                SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
+                _ => SHARE_MIN,
+            };
+            let is_needed = explained < ENOUGH_SHARE + margin && share > share_min && !is_victim;
+            // Slower requests may be polls, which must not hide a flood.
+            let is_harmful = suspect.is_harmful(patience);
+            // Nor must a flood that is held back hide a slow URL that now fills the backends.
+            let is_next =
+                suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
+            let is_hidden =
+                (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (share + uncapped);
+            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest, has_cap(key)) {
+                self.found.insert(key, suspect);
+                self.has_harmful_cause |= is_harmful && self.has_many_requests(&suspect);
+            }
+            explained += share;
+        }
+    }
+
+    /// Adds the URL classes whose traffic has surged, if they keep the backends delayed through
+    /// many nodes, whose windows cannot shrink. Their requests need not be slow. If a few
+    /// clients explain the surge, those are the causes instead.
+    fn add_flooded(
+        &mut self,
+        suspects: &Suspects,
+        pressure: BackendPressure,
+        has_cap: impl Fn(KeyIndex) -> bool,
+    ) {
+        let requests: f64 = suspects.values().map(|one| one.requests).sum();
+        let load: f64 = suspects.values().map(|one| one.load).sum();
+        let is_delaying = pressure.is_delayed && pressure.has_small_windows;
+        for (&url, &suspect) in suspects {
+            let Some(class) = self.demand.url(url) else {
+                continue;
+            };
+            if suspect.load < MAJOR_SHARE * load || !class.is_surging(suspect.requests / requests) {
+                continue;
+            }
+            let mut causes: Vec<_> = (self.demand.users(url))
+                .filter(|(client, _)| !suspects.contains_key(client))
+                .filter(|(_, own)| own.requests() > HEAVY_CLIENT_SHARE * suspect.requests)
+                .map(|(client, own)| {
+                    let one = Suspect::new(SuspectKind::BusyClient, own, suspect.work);
+                    (client, one)
+                })
+                .collect();
+            let of_heavy: f64 = causes.iter().map(|(_, one)| one.requests).sum();
+            if class.is_surging((suspect.requests - of_heavy) / (requests - of_heavy)) {
+                causes.clear();
+                causes.extend(self.leaves_others(url, suspects).then_some((url, suspect)));
+            }
+            causes.retain(|(key, _)| is_delaying || has_cap(*key));
+            self.found.extend(causes);
+        }
+    }
+
+    /// Reports whether other requests would still be sent if this `key` became a cause. Otherwise
+    /// its cap would help nobody, and no response could show that a delay has ended.
+    fn leaves_others(&self, key: KeyIndex, suspects: &Suspects) -> bool {
+        let mut others = suspects.iter().filter(|(other, _)| **other != key);
+        others.any(|(other, one)| {
+            !other.is_client()
+                && !self.found.contains_key(other)
+                && one.requests > FLOOD_REQUESTS_MIN
+        })
     }
 
     /// Adds the clients that stand out in a URL class, and the class without their requests.
     fn add_suspects(
         &self,
         url: KeyIndex,
+        class: &UrlDemand,
         has_cap: impl Fn(KeyIndex) -> bool,
-        suspects: &mut BTreeMap<KeyIndex, Suspect>,
+        suspects: &mut Suspects,
     ) {
-        let class = &self.urls[&url];
-        let users = self.clients.range((url, KeyIndex::FIRST)..);
-        let mut users: Vec<_> = users
-            .take_while(|((own, _), _)| *own == url)
-            .filter(|((_, client), own)| own.requests() > REQUESTS_MIN || has_cap(*client))
-            .filter_map(|(&(_, client), &own)| Some((client, own, own.client_work()?)))
+        let mut users: Vec<_> = (self.demand.users(url))
+            .filter(|(client, own)| own.requests() > REQUESTS_MIN || has_cap(*client))
+            .filter_map(|(client, own)| Some((client, own, own.weighty_work()?)))
             .collect();
         users.sort_by(|one, other| other.2.total_cmp(&one.2));
-        let (slow_count, mut rest) = class.split(users.iter().map(|(_, own, _)| *own));
+        let (slow_count, mut rest) = split(class, &users);
         for (index, (client, own, work)) in users.into_iter().enumerate() {
             let others = rest.without(own);
-            let is_busy = if others.ended >= 0.5 {
+            let is_busy = if others.ended() >= 0.5 {
                 2.0 * own.requests() >= others.requests()
             } else {
-                let others = self.requests_of_others(client);
-                2.0 * own.requests() >= others && others >= FLOOD_REQUESTS_MIN
+                // If its class became the cause instead, its requests would have no cap at first.
+                has_cap(client) || self.is_busy_in_group(client, own)
             };
             // A client with quick requests too may be a proxy, whose users a cap would harm.
+            let is_far_quicker = |(other, own): (KeyIndex, Demand)| {
+                other != url && own.work().is_some_and(|own| SLOW_URL_FACTOR * own < work)
+            };
             let kind = if index < slow_count {
                 SuspectKind::SlowClient
-            } else if is_busy && !self.has_far_quicker(client, work) {
+            } else if is_busy && !self.demand.uses(client).any(is_far_quicker) {
                 rest = others;
                 SuspectKind::BusyClient
             } else {
@@ -535,13 +448,8 @@ impl CauseFinder {
                 .and_modify(|known| known.add(suspect))
                 .or_insert(suspect);
         }
-        if let Some(mut work) = class.work_of(rest) {
-            // Many honest URLs have a few very slow requests, so those count only in a flood.
-            let all: f64 = self.urls.values().map(|url| url.demand.requests()).sum();
-            if rest.waited > HELD_BACK_FACTOR * rest.ended && 2.0 * rest.waited > all {
-                work = work.max(rest.overtaken(CHANCE_REQUESTS));
-            }
-            let kind = match class.usual {
+        if let Some(work) = class.work_of(rest) {
+            let kind = match class.usual() {
                 None => SuspectKind::NewUrl,
                 Some(usual) if work < SLOW_URL_FACTOR * usual => SuspectKind::UsualUrl,
                 Some(_) => SuspectKind::SlowedUrl,
@@ -550,83 +458,33 @@ impl CauseFinder {
         }
     }
 
-    /// Returns the recent requests of the whole group, except those of this client.
-    fn requests_of_others(&self, client: KeyIndex) -> f64 {
-        let of_others = |(url, class): (&KeyIndex, &UrlDemand)| {
-            let own = self.clients.get(&(*url, client));
-            class.demand.requests() - own.map_or(0.0, |own| own.requests())
-        };
-        self.urls.iter().map(of_others).sum()
-    }
-
-    /// Reports whether a client also uses a URL class whose requests need far less than `work`.
-    fn has_far_quicker(&self, client: KeyIndex, work: f64) -> bool {
-        let urls = self.urls.keys();
-        urls.filter_map(|url| self.clients.get(&(*url, client))?.work())
-            .any(|other| SLOW_URL_FACTOR * other < work)
-    }
-
-    fn add(&mut self, claim: &Claim, add: impl Fn(&mut Demand)) {
-        add(&mut self.urls.entry(claim.url()).or_default().demand);
-        add(self.clients.entry((claim.url(), claim.key())).or_default());
-    }
-
-    /// Lets time pass, and once a second forgets all but the heaviest clients.
-    fn age(&mut self, now_micros: u64) {
-        let seconds = now_micros.abs_diff(self.aged_micros) as f64 / 1e6;
-        if seconds < 1.0 {
-            return;
-        }
-        self.aged_micros = now_micros;
-        let kept = (-seconds / MEMORY).exp();
-        self.urls.retain(|_, url| url.demand.fade(kept));
-        self.span = if self.urls.is_empty() {
-            1.0
-        } else {
-            (self.span + seconds) * kept
-        };
-        self.polls.suspend(now_micros);
-        self.clients.retain(|_, demand| demand.fade(kept));
-        if self.clients.len() <= CLIENTS_MAX {
-            return;
-        }
-        let weight = |((url, _), own): &((KeyIndex, KeyIndex), Demand)| {
-            let work = own.work().or_else(|| self.urls.get(url)?.demand.work());
-            own.weight(work.unwrap_or(0.0))
-        };
-        let mut clients = Vec::from_iter(std::mem::take(&mut self.clients));
-        clients.select_nth_unstable_by(CLIENTS_MAX, |one, other| {
-            weight(other).total_cmp(&weight(one))
-        });
-        self.clients = clients.into_iter().take(CLIENTS_MAX).collect();
+    /// Reports whether these requests of a client are half as many as those of all other clients.
+    fn is_busy_in_group(&self, client: KeyIndex, demand: Demand) -> bool {
+        let all = self.demand.urls().map(|(_, url)| url.demand().requests());
+        let own = self.demand.uses(client).map(|(_, own)| own.requests());
+        let others = all.sum::<f64>() - own.sum::<f64>();
+        2.0 * demand.requests() >= others && others >= FLOOD_REQUESTS_MIN
     }
 }
 
-impl UrlDemand {
-    /// Returns how many of its `users` are far slower than the rest of the class, and that rest.
-    /// The slowest user must come first.
-    fn split(&self, users: impl Iterator<Item = Demand>) -> (usize, Demand) {
-        let mut rest = self.demand;
-        let mut split = (0, rest);
-        for (index, own) in users.enumerate() {
-            rest = rest.without(own);
-            let times = own.client_work().zip(self.work_of(rest));
-            let is_slower = times.is_some_and(|(own, rest)| own > SLOW_CLIENT_FACTOR * rest);
-            if is_slower && rest.requests() > 0.5 {
-                split = (index + 1, rest);
-            }
-        }
-        split
-    }
+fn largest(suspects: &Suspects, by: fn(&Suspect) -> f64) -> Option<(KeyIndex, Suspect)> {
+    let all = suspects.iter().map(|(key, one)| (*key, *one));
+    all.max_by(|one, other| by(&one.1).total_cmp(&by(&other.1)))
+}
 
-    /// Returns the work of a `part` of the class. The usual time counts as one more request.
-    /// Otherwise a capped class would look slow while only a patient flood gets through.
-    fn work_of(&self, mut part: Demand) -> Option<f64> {
-        if let Some(usual) = self.usual {
-            part.add_work(usual, 1.0);
+/// Returns how many of the `users` of a class are far slower than the rest of it, and that rest.
+/// Each has its work, and the slowest must come first.
+fn split(class: &UrlDemand, users: &[(KeyIndex, Demand, f64)]) -> (usize, Demand) {
+    let mut rest = class.demand();
+    let mut split = (0, rest);
+    for (index, &(_, own, work)) in users.iter().enumerate() {
+        rest = rest.without(own);
+        let of_rest = class.work_of(rest);
+        if of_rest.is_some_and(|rest| work > SLOW_CLIENT_FACTOR * rest) && rest.requests() > 0.5 {
+            split = (index + 1, rest);
         }
-        part.work()
     }
+    split
 }
 
 impl Suspect {
@@ -641,9 +499,10 @@ impl Suspect {
                 work
             },
             requests: demand.requests(),
-            ended: demand.ended,
+            ended: demand.ended(),
             weight: demand.weight(work),
-            load: demand.requests() * work,
+            load: demand.load(demand.work().unwrap_or(work)),
+            demand,
         }
     }
 
@@ -682,66 +541,6 @@ impl Suspect {
                 largest_load.is_some_and(|load| load <= 2.0 * margin * self.load)
             }
         }
-    }
-}
-
-impl Demand {
-    /// Under a cap nearly all requests wait, and otherwise nearly all are sent.
-    fn requests(self) -> f64 {
-        self.waited.max(self.ended)
-    }
-
-    /// Returns the typical work of a request, if one has ended lately.
-    fn work(self) -> Option<f64> {
-        (self.certainty > 1e-4).then(|| (self.work_logs / self.certainty).exp())
-    }
-
-    /// Returns the work of a client. The typical one would miss costly requests among cheap ones.
-    fn client_work(self) -> Option<f64> {
-        Some(self.work()?.max(self.overtaken(CHANCE_REQUESTS)))
-    }
-
-    /// Returns the root mean square of the overtaken times, if there were `more` quick requests.
-    fn overtaken(self, more: f64) -> f64 {
-        (self.overtaken_squares / (self.timed + more))
-            .max(0.0)
-            .sqrt()
-    }
-
-    fn weight(self, work: f64) -> f64 {
-        self.requests() * work.min(WORK_MAX).powi(2)
-    }
-
-    fn add_overtaken(&mut self, time: Duration, share: f64) {
-        self.overtaken_squares += share * time.as_secs_f64().min(OVERTAKEN_MAX).powi(2);
-        self.timed += share;
-    }
-
-    fn add_work(&mut self, work: f64, certainty: f64) {
-        self.work_logs += certainty * work.max(0.001).ln();
-        self.certainty += certainty;
-    }
-
-    fn without(self, part: Demand) -> Demand {
-        Demand {
-            waited: self.waited - part.waited,
-            ended: self.ended - part.ended,
-            work_logs: self.work_logs - part.work_logs,
-            certainty: self.certainty - part.certainty,
-            overtaken_squares: self.overtaken_squares - part.overtaken_squares,
-            timed: self.timed - part.timed,
-        }
-    }
-
-    /// Returns false once almost nothing is left.
-    fn fade(&mut self, kept: f64) -> bool {
-        self.waited *= kept;
-        self.ended *= kept;
-        self.work_logs *= kept;
-        self.certainty *= kept;
-        self.overtaken_squares *= kept;
-        self.timed *= kept;
-        self.requests() > 0.1
     }
 }
 

@@ -181,8 +181,8 @@ impl From<UrlClass> for KeyIndex {
 impl KeyIndex {
     pub(super) const FIRST: KeyIndex = KeyIndex(0);
 
-    pub(super) fn from_bits(bits: u16) -> Option<KeyIndex> {
-        (bits < NO_URL.0).then_some(KeyIndex(bits))
+    pub(super) fn client_from_bits(bits: u16) -> Option<KeyIndex> {
+        Some(KeyIndex(bits)).filter(|key| key.is_client())
     }
 
     pub(super) fn to_bits(self) -> u16 {
@@ -201,8 +201,13 @@ impl KeyIndex {
         self.index() < KEYS
     }
 
+    pub(super) fn class(self) -> Option<UrlClass> {
+        let index = self.index().checked_sub(KEYS)?;
+        (index < CLASSES).then(|| UrlClass::from(index as u64))
+    }
+
     pub(super) fn is_in(self, classes: ClassSet) -> bool {
-        classes.iter().any(|class| self == class.into())
+        self.class().is_some_and(|class| classes.contains(class))
     }
 
     pub(crate) fn index(self) -> usize {

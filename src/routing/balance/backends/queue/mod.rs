@@ -1,8 +1,9 @@
 //! The queue of a group, in which requests and connections wait for capacity.
 
 pub(super) mod caps;
-pub(super) mod causes;
+mod causes;
 pub mod claim;
+pub(super) mod demand;
 mod fair_order;
 pub(super) mod loads;
 mod losses;

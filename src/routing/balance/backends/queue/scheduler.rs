@@ -28,6 +28,7 @@ use weir_config::{Priority, QueueOrder};
 use super::caps::{BackendPressure, Caps, Restraint, Scarcity};
 use super::causes::CauseFinder;
 use super::claim::{Claim, KeyIndex, UrlName};
+use super::demand::DemandTable;
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
@@ -465,8 +466,8 @@ impl<H> QueueScheduler<H> {
             .record(class.into(), took, now_micros);
     }
 
-    pub(crate) fn causes(&mut self) -> &mut CauseFinder {
-        &mut self.causes
+    pub(crate) fn demand(&mut self) -> &mut DemandTable {
+        self.causes.demand()
     }
 
     pub(crate) fn is_starving(&self) -> bool {

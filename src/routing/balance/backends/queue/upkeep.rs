@@ -132,7 +132,7 @@ impl ContendedGroup {
             self.queue.review_causes(pressure, self.polls, now_micros);
         } else if was_limiting || self.is_limiting || self.queue.is_contended() {
             // The caps of the adaptive limit begin with its proof, and end with it.
-            let is_adaptive = was_limiting || !self.limit.limited_classes().is_empty();
+            let is_adaptive = was_limiting || self.limit.is_active();
             let scarcity = (has_fixed_limit || !is_adaptive).then_some(self.scarcity);
             self.queue.review_caps(scarcity, now_micros);
         }

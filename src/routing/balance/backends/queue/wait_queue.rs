@@ -31,8 +31,8 @@ use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::limit::LimitReached;
 use crate::backends::queue::caps::{BackendPressure, Restraint, Scarcity};
-use crate::backends::queue::causes::{CauseReport, WorkSample};
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
+use crate::backends::queue::demand::DemandTable;
 use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
 use crate::backends::queue::scheduler::{QueueEntry, QueueScheduler};
@@ -204,17 +204,9 @@ impl WaitQueue {
         self.lock().record_poll(class, took, now_micros);
     }
 
-    /// Records how long a request under the adaptive limit has taken.
-    pub(crate) fn record_work(&self, claim: &Claim, sample: WorkSample, now_micros: u64) {
-        self.lock().causes().record(claim, sample, now_micros);
-    }
-
-    pub(crate) fn take_cause_report(&self) -> Option<CauseReport> {
-        self.lock().causes().take_report()
-    }
-
-    pub(crate) fn record_cause_report(&self, report: CauseReport) {
-        self.lock().causes().record_report(report);
+    /// Calls `access` with the recent requests under the adaptive limit.
+    pub(crate) fn with_demand<R>(&self, access: impl FnOnce(&mut DemandTable) -> R) -> R {
+        access(self.lock().demand())
     }
 
     /// Returns whether new requests must wait, because others wait in this subqueue.

@@ -1,9 +1,11 @@
 //! Which clients and URL classes are found to be causes.
 
+use weir_base::key_load::DEMAND_REPORTS_MAX;
 use weir_config::Priority;
 
 use super::*;
-use crate::backends::judgement::UrlClass;
+use crate::backends::judgement::{GroupHistory, UrlClass};
+use crate::backends::queue::demand::WorkSample;
 
 const FILES: u64 = 0;
 const PAGES: u64 = 1;
@@ -53,6 +55,7 @@ fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
         took: Duration::from_millis(millis + delay),
         overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
         usual: Some(Duration::from_millis(MILLIS[url as usize])),
+        usual_share: if url == OTHER_FILES { 0.1 } else { 0.5 },
         has_response: true,
         was_behind_backlog: false,
     }
@@ -67,7 +70,9 @@ fn find(causes: &mut CauseFinder, more: &[Traffic], delay: u64) -> Vec<KeyIndex>
             for other in others.by_ref().take(kind.count as usize) {
                 let sample = sample(kind.url, kind.millis, delay);
                 let client = kind.client.unwrap_or(100 + other % 3900);
-                causes.record(&claim(client, kind.url), sample, second * 1_000_000);
+                causes
+                    .demand
+                    .record(&claim(client, kind.url), sample, second * 1_000_000);
             }
         }
     }
@@ -151,7 +156,7 @@ fn polls_are_no_cause_if_there_were_as_many_before() {
 fn only_the_heaviest_clients_are_remembered() {
     let mut causes = CauseFinder::default();
     find(&mut causes, &[usual(SEARCH, 200)], 0);
-    assert_eq!(causes.clients.len(), CLIENTS_MAX);
+    assert!(causes.demand.is_full());
 }
 
 #[test]
@@ -173,46 +178,85 @@ fn slow_url_is_found_beside_a_capped_flood_once_others_stay_held_up() {
 }
 
 #[test]
-fn report_of_another_node_counts_only_for_a_client_that_waits_here() {
-    let costly = Traffic {
-        client: Some(7),
-        millis: 4000,
-        ..usual(PAGES, 1)
-    };
-    let mut other = CauseFinder::default();
-    let client = find(&mut other, &[costly], 0);
-    let report = other.take_report().unwrap();
-    assert_eq!(other.take_report(), None);
-    for waiting in [0, 3] {
-        let mut causes = CauseFinder::default();
-        find(&mut causes, &[], 0);
-        for _ in 0..waiting {
-            causes.count_waiting(&claim(7, PAGES), END);
+fn nodes_find_a_cause_that_each_of_them_sees_too_rarely() {
+    // The classes differ between the nodes, because their URLs came in another order.
+    let mut paths: Vec<_> = (b'a'..=b'z').map(|letter| [b'/', letter]).collect();
+    let mut nodes = Vec::new();
+    for _ in 0..4 {
+        let history = GroupHistory::default();
+        paths.reverse();
+        for path in &paths {
+            _ = history.classify(b"", path, 0);
         }
-        causes.record_report(report);
-        causes.record_report(CauseReport {
-            counter: u16::MAX,
-            ..report
-        });
+        nodes.push((CauseFinder::default(), history));
+    }
+    let class = |history: &GroupHistory, path: &[u8]| history.classify(b"", path, 0).index() as u64;
+    let is_moved = |path: &&[u8; 2]| class(&nodes[0].1, *path) != class(&nodes[1].1, *path);
+    let path = paths.iter().find(is_moved).unwrap();
+    let client = claim(7, PAGES).key();
+    for sender in 0..nodes.len() {
+        let (causes, history) = &mut nodes[sender];
+        let page = class(history, path);
+        for (client, millis) in (100..120).map(|other| (other, 200)).chain([(7, 6000)]) {
+            let sample = sample(PAGES, millis, 0);
+            causes.demand.record(&claim(client, page), sample, END);
+        }
         let found = causes.find(ClassSet::default(), PRESSURE, |_| false, END);
-        assert_eq!(found.contains(&client[0]), waiting > 0);
+        assert_eq!(found.contains(&client), sender > 0, "node {sender}");
+        let reports = causes.demand.take_reports(history);
+        assert!(reports.len() <= DEMAND_REPORTS_MAX);
+        let of_class = reports.iter().find(|one| one.client.is_none()).unwrap();
+        assert_eq!(of_class.ended, 21, "it repeats the reports of others");
+        for (causes, history) in &mut nodes[sender + 1..] {
+            causes.demand.add_reports(&reports, history, END);
+            let classes: Vec<_> = causes.demand.urls().map(|(url, _)| url).collect();
+            assert_eq!(classes, [url(class(history, path))]);
+        }
     }
 }
 
 #[test]
-fn few_costly_requests_count_for_a_url_only_while_it_is_flooded() {
+fn few_costly_requests_count_for_a_url_while_others_are_late_and_no_flood_is_larger() {
     let costly = Traffic {
         millis: 8000,
         ..usual(FILES, 1)
     };
-    let mut causes = CauseFinder::default();
-    let found = find(&mut causes, &[usual(FILES, 100), costly], 0);
-    assert!(!found.contains(&url(FILES)));
-    for number in 0..8000 {
-        causes.count_waiting(&claim(number % 100, FILES), END);
+    let flood = Traffic {
+        client: Some(7),
+        ..usual(PAGES, 100)
+    };
+    let late = BackendPressure {
+        is_late: true,
+        ..PRESSURE
+    };
+    for (more, is_cause) in [(usual(PAGES, 1), true), (flood, false)] {
+        let mut causes = CauseFinder::default();
+        let found = find(&mut causes, &[usual(FILES, 100), costly, more], 0);
+        assert!(!found.contains(&url(FILES)));
+        let found = causes.find(ClassSet::default(), late, |_| false, END);
+        assert_eq!(found.contains(&url(FILES)), is_cause);
     }
-    let found = causes.find(ClassSet::default(), PRESSURE, |_| false, END);
-    assert_eq!(found, [url(FILES)]);
+}
+
+#[test]
+fn quick_url_is_a_cause_if_it_has_surged_and_delays_many_nodes() {
+    let crowded = BackendPressure {
+        is_delayed: true,
+        has_small_windows: true,
+        ..PRESSURE
+    };
+    for (flooded, count, pressure, has_cap, is_cause) in [
+        (OTHER_FILES, 200, crowded, false, true),
+        (OTHER_FILES, 200, PRESSURE, false, false),
+        (OTHER_FILES, 200, PRESSURE, true, true),
+        // It always has half of the requests.
+        (FILES, 5, crowded, true, false),
+    ] {
+        let mut causes = CauseFinder::default();
+        find(&mut causes, &[usual(flooded, count)], 0);
+        let found = causes.find(ClassSet::default(), pressure, |_| has_cap, END);
+        assert_eq!(found.contains(&url(flooded)), is_cause, "{count} more");
+    }
 }
 
 #[test]
@@ -235,21 +279,16 @@ fn heaviest_url_is_a_cause_only_during_a_long_delay_among_other_nodes() {
 }
 
 #[test]
-fn costly_requests_of_a_client_are_found_among_its_cheap_ones_and_reported() {
-    let from_client = |count, millis| Traffic {
-        client: Some(7),
-        millis,
-        ..usual(PAGES, count)
-    };
-    let traffic = [
-        usual(PAGES, 100),
-        from_client(20, 200),
-        from_client(1, 6000),
-    ];
-    let mut causes = CauseFinder::default();
-    let client = claim(7, PAGES).key();
-    assert_eq!(find(&mut causes, &traffic, 0), [client]);
-    let report = causes.take_report().unwrap();
-    assert_eq!(report.counter, client.to_bits());
-    assert_eq!(report.work, Duration::from_millis(5800));
+fn costly_requests_of_a_client_are_found_among_its_cheap_ones_also_on_a_url_of_its_own() {
+    for url in [PAGES, OTHER_FILES] {
+        let from_client = |count, millis| Traffic {
+            client: Some(7),
+            millis,
+            ..usual(url, count)
+        };
+        let cheap = from_client(100, MILLIS[url as usize]);
+        let traffic = [usual(PAGES, 100), cheap, from_client(3, 6000)];
+        let found = find(&mut CauseFinder::default(), &traffic, 0);
+        assert_eq!(found, [claim(7, url).key()], "URL {url}");
+    }
 }
