@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::support::metrics::Metrics;
-use crate::support::{Proxy, ServerResponse, Settings, Upstream, eventually};
+use crate::support::{Broken, Proxy, ServerResponse, Settings, Upstream, eventually};
 
 fn all_quiet(proxy: &Proxy) {
     let zero = |metrics: &Metrics, name| metrics.count(name, &[]) == 0.0;
@@ -21,7 +21,11 @@ fn waiting() -> (Upstream, Arc<AtomicUsize>) {
     let heads = Arc::new(AtomicUsize::new(0));
     let read = Arc::clone(&heads);
     let upstream = Upstream::scripted(move |mut connection| {
-        connection.request_head();
+        // weir retries when a backend closes. If the client has left, that may end before a head.
+        match connection.try_request_head() {
+            Err(Broken::Closed) => return,
+            head => _ = head.unwrap(),
+        }
         read.fetch_add(1, Ordering::Relaxed);
         let (rest, _) = connection.read_to_end();
         assert!(
