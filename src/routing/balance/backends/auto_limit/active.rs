@@ -500,7 +500,11 @@ impl ActiveLimit {
     /// Takes note of the reports of the other nodes. One that has the proof fills the backends
     /// again, so this node could no longer get its own.
     pub(super) fn follow(&mut self, peers: &PeerLimits, now: Duration) {
-        self.peers = peers.count(now);
+        // Those that have only joined its drain report no need, but their requests delay its own.
+        let leads = self.phase == LimitPhase::Draining
+            && peers.has_follower(now)
+            && self.need(now).is_some();
+        self.peers = peers.count(now).max(leads.into());
         let has_proof = peers.need(now).is_some_and(|need| need.is_proved);
         if has_proof && self.phase == LimitPhase::Draining {
             self.begin_limiting(now);

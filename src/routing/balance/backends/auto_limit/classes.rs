@@ -29,7 +29,7 @@ pub(super) struct LimitedClasses {
     bypassing_end: Duration,
     times: [ClassTimes; CLASSES],
     /// The share of the requests that each had before the limit, at most.
-    usual_shares: [f32; CLASSES],
+    usual_shares: Option<[f32; CLASSES]>,
     /// How long clients wait before they give up.
     patience: Duration,
 }
@@ -43,7 +43,7 @@ impl LimitedClasses {
             bypassing: ClassSet::default(),
             bypassing_end: Duration::ZERO,
             times,
-            usual_shares: [1.0; CLASSES],
+            usual_shares: None,
             patience,
         }
     }
@@ -67,11 +67,11 @@ impl LimitedClasses {
 
     pub(super) fn set_history(&mut self, reliable: ClassSet, usual_shares: [f32; CLASSES]) {
         self.reliable = reliable;
-        self.usual_shares = usual_shares;
+        self.usual_shares = Some(usual_shares);
     }
 
-    pub(super) fn usual_share(&self, class: UrlClass) -> f32 {
-        self.usual_shares[class.index()]
+    pub(super) fn usual_share(&self, class: UrlClass) -> Option<f32> {
+        Some(self.usual_shares?[class.index()])
     }
 
     pub(super) fn set_bypassing(&mut self, classes: ClassSet, now: Duration) {

@@ -233,6 +233,7 @@ impl AutoLimit {
         now_micros: u64,
     ) {
         if self.is_active() {
+            self.change(now_micros, LimitState::note_follower);
             self.queue
                 .with_demand(|table| table.add_reports(reports, history, now_micros));
         }

@@ -40,6 +40,7 @@
 //! | a cause is stopped during a delay | its requests keep the delay until it counts as normal |
 //! | a long delay counts from its own start | one that follows a short delay refutes the limit |
 //! | nodes join without a history | quiet ones keep the backends full for minutes |
+//! | the first node counts those that join it | it pauses no cause, and 2 of 400 never recover |
 //! | a refutation spreads | the nodes restart each other: 40 to 60 % for minutes |
 //!
 //! Rejected: blaming other nodes before the proof, which held requests back for longer when a
@@ -90,6 +91,8 @@ pub(super) struct PeerLimits {
     /// The latest second in which needs have arrived, their number, and that of the second before.
     second: u64,
     needs: [u32; 2],
+    /// Until when another node counts as limited, because it has reported its requests.
+    follower_end: Duration,
     /// Until when only a proof counts.
     doubt_end: Duration,
     /// When this node has refuted a proved limit, unless it has started another since.
@@ -131,6 +134,15 @@ impl PeerLimits {
         let [current, previous] = self.needs;
         self.need(now)
             .map_or(0, |_| current.max(previous).min(NODES_MAX - 1))
+    }
+
+    /// Records that the limit is active on another node, which may only have joined this one.
+    pub(super) fn note_follower(&mut self, now: Duration) {
+        self.follower_end = now + VALID_FOR;
+    }
+
+    pub(super) fn has_follower(&self, now: Duration) -> bool {
+        now < self.follower_end
     }
 
     /// Records that this node has refuted the limit. The others may take longer for that, and must

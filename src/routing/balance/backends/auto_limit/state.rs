@@ -114,6 +114,10 @@ impl LimitState {
         false
     }
 
+    pub(super) fn note_follower(&mut self) {
+        self.peers.note_follower(self.now);
+    }
+
     /// Returns the classes whose prompt responses must be recorded.
     pub(super) fn watched(&self) -> ClassSet {
         let watched = self.detectors.values().map(Detector::watched);

@@ -177,6 +177,27 @@ fn nodes_leave_a_drain_together() {
 }
 
 #[test]
+fn first_node_of_a_drain_pauses_causes_once_another_has_joined_but_is_not_kept_by_it() {
+    for is_from_peer in [false, true] {
+        let evidence = Evidence {
+            is_from_peer,
+            ..begin(LimitPhase::Draining, None).evidence()
+        };
+        let (usual, start) = (|_| Some(USUAL), Duration::ZERO);
+        let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, start);
+        active.add_late_classes(ClassSet::default().with(page()));
+        let mut peers = PeerLimits::default();
+        peers.note_follower(start);
+        active.follow(&peers, start);
+        assert_eq!(active.pressure(start).is_some(), !is_from_peer);
+        let now = drain(&mut active, millis(2000));
+        peers.note_follower(now);
+        active.follow(&peers, now);
+        assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
+    }
+}
+
+#[test]
 fn resumed_limit_does_not_take_a_backlog_for_the_base_time() {
     let evidence = Evidence {
         delay: Duration::ZERO,

@@ -12,6 +12,7 @@
 //! | rule | without it, in the simulator |
 //! |---|---|
 //! | a client is judged apart from its URL | one client leaves the pages 35 % through ten nodes |
+//! | an occasional one also stays in it | 3 of 80 floods from 200 addresses are never contained |
 //! | a delayed request counts less | a flood loses its cap in a backlog, in 2 of 8 runs for good |
 //! | a usual URL needs a major share | up to 23 points are lost beside a batch |
 //! | and gives way to no flood of quick requests | up to 37 points are lost |
@@ -26,17 +27,21 @@
 //! | a client's costliest request is chance | 3 of those relapse |
 //! | overtaken time is work | a flood can hide costly requests among cheap ones |
 //! | but not for a URL beside a larger cause | a page with a few slow requests loses 13 points |
+//! | unless others stay held up | one unlucky client hides a flood, which leaves 40 % |
+//! | a URL that is sent alone causes its delay | a page that is blamed by mistake stays paused |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
-//! makes all requests long.
+//! makes all requests long. Also rejected: comparing the mean response times of the URLs, which a
+//! shrinking backlog distorts; and letting a node acquit a cause whose pause has not helped, after
+//! which the nodes disagree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::caps::BackendPressure;
 use super::claim::{Claim, KeyIndex};
-use super::demand::{Demand, DemandTable, UrlDemand, WORK_MAX};
+use super::demand::{Demand, DemandTable, FLOOD_REQUESTS_MIN, UrlDemand, WORK_MAX};
 use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
@@ -70,9 +75,6 @@ const HEAVY_CLIENT_SHARE: f64 = 1.0 / 16.0;
 
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
-
-/// A cause with fewer recent requests cannot have filled the backends.
-const FLOOD_REQUESTS_MIN: f64 = 5.0;
 
 /// A flood sends this many times as much as gets through.
 const FLOOD_FACTOR: f64 = 3.0;
@@ -168,6 +170,8 @@ impl CauseFinder {
         self.count_costly_requests(&mut suspects, |url| are_others_late || has_cap(url));
         self.found.clear();
         self.add_slowest(&suspects, pressure.patience, &has_cap);
+        // The requests of occasional clients count for their URL classes too.
+        suspects.retain(|key, one| !key.is_client() || one.requests > FLOOD_REQUESTS_MIN);
         self.add_flooded(&suspects, pressure, &has_cap);
         // Such a delay blurs all estimates, and few clients would be served in it anyway.
         let delay = self.demand.delay(LONG_DELAY_MEMORY, now_micros);
@@ -287,7 +291,7 @@ impl CauseFinder {
     }
 
     /// Lets the few costly requests of a URL class count, if it `is_suspected`. Many honest classes
-    /// have some, so a cause with a larger load excuses them.
+    /// have some, so a cause with a larger load excuses them, unless others stay held up.
     fn count_costly_requests(
         &self,
         suspects: &mut Suspects,
@@ -295,6 +299,7 @@ impl CauseFinder {
     ) {
         let largest = largest(suspects, |one| one.load).map(|(key, _)| key);
         let cause = largest.filter(|key| self.found.contains_key(key));
+        let cause = cause.filter(|_| self.held_up < HELD_UP_REVIEWS);
         for (&key, suspect) in suspects {
             if !key.is_client() && is_suspected(key) && cause.is_none_or(|cause| cause == key) {
                 suspect.work = suspect.work.max(suspect.demand.overtaken_rms());
@@ -336,8 +341,7 @@ impl CauseFinder {
             // An ordinary page is more likely a victim of the heavier one.
             let is_minor = suspect.kind == SuspectKind::UsualUrl && suspect.weight < heaviest;
             // And a cap on the main page would cost more requests than it saves.
-            let of_requests = suspect.requests / requests;
-            let is_main = |class: &UrlDemand| of_requests > 0.5 && !class.is_surging(of_requests);
+            let is_main = |class: &UrlDemand| class.is_main(suspect.requests / requests);
             let is_victim =
                 suspect.work < SLOW_WORK && (is_minor || self.demand.url(key).is_some_and(is_main));
             let share_min = match suspect.kind {
@@ -421,7 +425,12 @@ impl CauseFinder {
             .filter_map(|(client, own)| Some((client, own, own.weighty_work()?)))
             .collect();
         users.sort_by(|one, other| other.2.total_cmp(&one.2));
-        let (slow_count, mut rest) = split(class, &users);
+        let slow_count = count_slow(class, &users);
+        let mut rest = class.demand();
+        // Caps on occasional clients hardly relieve a URL that many addresses flood.
+        for (_, own, _) in users[..slow_count].iter().filter(|one| one.1.is_frequent()) {
+            rest = rest.without(*own);
+        }
         for (index, (client, own, work)) in users.into_iter().enumerate() {
             let others = rest.without(own);
             let is_busy = if others.ended() >= 0.5 {
@@ -472,19 +481,19 @@ fn largest(suspects: &Suspects, by: fn(&Suspect) -> f64) -> Option<(KeyIndex, Su
     all.max_by(|one, other| by(&one.1).total_cmp(&by(&other.1)))
 }
 
-/// Returns how many of the `users` of a class are far slower than the rest of it, and that rest.
+/// Returns how many of the `users` of a class are far slower than the rest of it.
 /// Each has its work, and the slowest must come first.
-fn split(class: &UrlDemand, users: &[(KeyIndex, Demand, f64)]) -> (usize, Demand) {
+fn count_slow(class: &UrlDemand, users: &[(KeyIndex, Demand, f64)]) -> usize {
     let mut rest = class.demand();
-    let mut split = (0, rest);
+    let mut count = 0;
     for (index, &(_, own, work)) in users.iter().enumerate() {
         rest = rest.without(own);
         let of_rest = class.work_of(rest);
         if of_rest.is_some_and(|rest| work > SLOW_CLIENT_FACTOR * rest) && rest.requests() > 0.5 {
-            split = (index + 1, rest);
+            count = index + 1;
         }
     }
-    split
+    count
 }
 
 impl Suspect {
@@ -520,8 +529,10 @@ impl Suspect {
 
     /// Reports whether it cannot be the ordinary traffic of clients with this `patience`.
     fn is_harmful(self, patience: Duration) -> bool {
+        // A flood can make the patience look short by leaving at once.
+        let tolerable = SLOW_WORK.max(HARMFUL_SHARE * patience.as_secs_f64());
         matches!(self.kind, SuspectKind::SlowClient | SuspectKind::NewUrl)
-            || self.load / self.requests > HARMFUL_SHARE * patience.as_secs_f64()
+            || self.load / self.requests > tolerable
     }
 
     /// Reports whether a cap would be of use to the `quickest` requests, which cannot get one. A

@@ -43,6 +43,12 @@ const OVERTAKEN_MAX: f64 = 20.0;
 /// The overtaken times are averaged with this many quick requests, because a few may be chance.
 const CHANCE_REQUESTS: f64 = 2.0;
 
+/// A client or URL class with fewer recent requests cannot have filled the backends.
+pub(super) const FLOOD_REQUESTS_MIN: f64 = 5.0;
+
+/// The requests of other nodes are known after this time.
+const REPORT_LAG: Duration = Duration::from_secs(2);
+
 /// The number of clients that are remembered. One that uses several URL classes counts for each.
 const CLIENTS_MAX: usize = 64;
 
@@ -57,8 +63,8 @@ pub(crate) struct WorkSample {
     pub(crate) overtaken: Duration,
     /// The time of its class before the limit.
     pub(crate) usual: Option<Duration>,
-    /// The share of the requests that its class had then, at most.
-    pub(crate) usual_share: f32,
+    /// The share of the requests that its class had then, at most. Unknown after an upgrade.
+    pub(crate) usual_share: Option<f32>,
     /// False if weir has stopped waiting, so that the request may take longer.
     pub(crate) has_response: bool,
     /// True if it was sent while its backend had a backlog.
@@ -94,6 +100,8 @@ pub(super) struct UrlDemand {
     /// About the least that its latest responses took.
     latest: Option<f64>,
     responded_micros: u64,
+    /// When one of its requests has last ended on any node.
+    ended_micros: Option<u64>,
 }
 
 #[derive(Default)]
@@ -180,16 +188,21 @@ impl DemandTable {
             .usual
             .filter(|usual| *usual < AbandonedWork::HELD_MAX);
         let usual = usual.map(|usual| usual.as_secs_f64());
-        // Without another response, a delay is more likely than more work.
-        let delay = self
-            .delay(sample.took.max(DELAY_MEMORY), now_micros)
-            .unwrap_or(took - usual.unwrap_or(took))
-            .max(0.0);
+        let was_alone = self.was_alone(claim.url(), sample.took, now_micros);
+        let delay = if was_alone {
+            0.0
+        } else {
+            // Without another response, a delay is more likely than more work.
+            self.delay(sample.took.max(DELAY_MEMORY), now_micros)
+                .unwrap_or(took - usual.unwrap_or(took))
+                .max(0.0)
+        };
         let least = usual.unwrap_or(f64::from(WORK_MILLIS_MIN) / 1000.0);
         let mut work = (took - delay).max(least.min(took));
         let url = self.urls.entry(claim.url()).or_default();
         url.usual = usual.or(url.usual);
-        url.usual_share = Some(sample.usual_share.into());
+        url.usual_share = sample.usual_share.map(f64::from);
+        url.ended_micros = Some(now_micros);
         if sample.has_response {
             // One prompt response shows that there is no queue, but one late one may be costly.
             url.latest = Some(took.min(took.midpoint(url.latest.unwrap_or(took))));
@@ -198,7 +211,7 @@ impl DemandTable {
             work = work.max(url.demand().work().unwrap_or(0.0));
         }
         // The delay of another backend says nothing about a backlog.
-        let doubt = if sample.was_behind_backlog {
+        let doubt = if sample.was_behind_backlog && !was_alone {
             took
         } else {
             delay
@@ -263,6 +276,9 @@ impl DemandTable {
                     let class = self.urls.entry(url).or_default();
                     let usual = f64::from(report.usual_micros) / 1e6;
                     class.usual = class.usual.or((usual > 0.0).then_some(usual));
+                    if report.ended > 0 {
+                        class.ended_micros = Some(now_micros);
+                    }
                     &mut class.pooled
                 }
                 Some(Some(client)) => self.clients.entry((url, client)).or_default(),
@@ -318,6 +334,18 @@ impl DemandTable {
         self.clients.len() == CLIENTS_MAX
     }
 
+    /// Reports whether all other URL classes were held back since well before a request to this
+    /// `url` was sent. Any delay that it has met is then due to its own class.
+    fn was_alone(&self, url: KeyIndex, took: Duration, now_micros: u64) -> bool {
+        let others = self.urls.iter().filter(|(other, class)| {
+            **other != url && other.class().is_some() && class.demand().is_frequent()
+        });
+        let ages =
+            others.map(|(_, class)| class.ended_micros.map_or(0, |t| t.abs_diff(now_micros)));
+        let silence = Duration::from_micros(ages.min().unwrap_or(0));
+        silence > took * 3 / 2 + REPORT_LAG
+    }
+
     fn add_local(&mut self, claim: &Claim, mut new: Demand) {
         let client = self.clients.entry((claim.url(), claim.key())).or_default();
         client.add_local(new);
@@ -364,6 +392,12 @@ impl UrlDemand {
         const ODDS_FACTOR: f64 = 4.0;
         self.usual_share
             .is_some_and(|usual| share * (1.0 - usual) > ODDS_FACTOR * usual * (1.0 - share))
+    }
+
+    /// Reports whether it has most of the requests with this `share`, and is known to be as popular
+    /// as usual.
+    pub(super) fn is_main(&self, share: f64) -> bool {
+        share > 0.5 && self.usual_share.is_some() && !self.is_surging(share)
     }
 
     pub(super) fn peak_rate(&self) -> f64 {
@@ -419,6 +453,10 @@ impl Demand {
     /// Under a cap nearly all requests wait, and otherwise nearly all are sent.
     pub(super) fn requests(self) -> f64 {
         self.waited.max(self.ended)
+    }
+
+    pub(super) fn is_frequent(self) -> bool {
+        self.requests() > FLOOD_REQUESTS_MIN
     }
 
     pub(super) fn ended(self) -> f64 {

@@ -55,7 +55,7 @@ fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
         took: Duration::from_millis(millis + delay),
         overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
         usual: Some(Duration::from_millis(MILLIS[url as usize])),
-        usual_share: if url == OTHER_FILES { 0.1 } else { 0.5 },
+        usual_share: Some(if url == OTHER_FILES { 0.1 } else { 0.5 }),
         has_response: true,
         was_behind_backlog: false,
     }
@@ -221,20 +221,86 @@ fn few_costly_requests_count_for_a_url_while_others_are_late_and_no_flood_is_lar
         millis: 8000,
         ..usual(FILES, 1)
     };
-    let flood = Traffic {
-        client: Some(7),
-        ..usual(PAGES, 100)
-    };
     let late = BackendPressure {
         is_late: true,
         ..PRESSURE
     };
-    for (more, is_cause) in [(usual(PAGES, 1), true), (flood, false)] {
+    for (more, is_cause) in [(usual(PAGES, 1), true), (usual(SEARCH, 20), false)] {
         let mut causes = CauseFinder::default();
         let found = find(&mut causes, &[usual(FILES, 100), costly, more], 0);
         assert!(!found.contains(&url(FILES)));
         let found = causes.find(ClassSet::default(), late, |_| false, END);
         assert_eq!(found.contains(&url(FILES)), is_cause);
+        for _ in 0..HELD_UP_REVIEWS {
+            causes.review(true, late);
+        }
+        let found = causes.find(ClassSet::default(), late, |_| false, END);
+        assert!(found.contains(&url(FILES)), "others stay held up");
+    }
+}
+
+#[test]
+fn flood_that_leaves_at_once_does_not_make_the_pages_look_harmful() {
+    let impatient = BackendPressure {
+        patience: Duration::from_millis(100),
+        ..PRESSURE
+    };
+    let mut causes = CauseFinder::default();
+    find(&mut causes, &[usual(SEARCH, 20)], 0);
+    let found = causes.find(ClassSet::default(), impatient, |_| false, END);
+    assert_eq!(found, [url(SEARCH)]);
+}
+
+#[test]
+fn url_that_is_delayed_while_no_other_is_sent_is_charged_with_the_delay() {
+    for (other_requests, is_charged) in [(0, true), (1, false)] {
+        let mut causes = CauseFinder::default();
+        find(&mut causes, &[], 0);
+        let mut now = END;
+        for second in 0..60 {
+            now += 1_000_000;
+            let pages = std::iter::repeat_n(PAGES, other_requests);
+            for (client, url) in (100 + 20 * second..).zip(pages.chain([FILES; 10])) {
+                let sample = sample(url, MILLIS[url as usize], 3000);
+                causes.demand.record(&claim(client, url), sample, now);
+            }
+        }
+        let work = causes.demand.url(url(FILES)).unwrap().demand().work();
+        assert_eq!(work.unwrap() > 1.0, is_charged, "{work:?}");
+    }
+}
+
+#[test]
+fn occasional_slow_clients_do_not_excuse_their_url() {
+    let mut causes = CauseFinder::default();
+    find(&mut causes, &[], 0);
+    for (client, millis) in (1..40).map(|client| (client, if client < 9 { 6000 } else { 20 })) {
+        for _ in 0..2 {
+            let sample = sample(OTHER_FILES, millis, 0);
+            causes
+                .demand
+                .record(&claim(client, OTHER_FILES), sample, END);
+        }
+    }
+    let mut suspects = Suspects::new();
+    let class = causes.demand.url(url(OTHER_FILES)).unwrap();
+    causes.add_suspects(url(OTHER_FILES), class, |_| false, &mut suspects);
+    assert_eq!(suspects.keys().filter(|key| key.is_client()).count(), 8);
+    assert!(suspects[&url(OTHER_FILES)].kind == SuspectKind::SlowedUrl);
+}
+
+#[test]
+fn url_with_most_requests_is_not_taken_for_the_main_page_after_an_upgrade() {
+    for (usual_share, is_cause) in [(Some(0.9), false), (None, true)] {
+        let mut causes = CauseFinder::default();
+        find(&mut causes, &[usual(PAGES, 100)], 0);
+        let sample = WorkSample {
+            usual_share,
+            ..sample(PAGES, 200, 0)
+        };
+        causes.demand.record(&claim(7, PAGES), sample, END);
+        let found = causes.find(ClassSet::default(), PRESSURE, |_| false, END);
+        assert_eq!(found.contains(&url(PAGES)), is_cause);
     }
 }
 
