@@ -168,6 +168,23 @@ fn main_page_gets_no_cap_if_all_pages_become_slower_after_a_burst() {
 
 #[test]
 #[ignore = "takes a while"]
+fn slow_pages_are_not_paused_for_a_client_that_floods_a_quicker_url() {
+    let site = FloodedSite {
+        nodes: 5,
+        backends: 3,
+        workers: 8,
+        rate: 3.2,
+        millis: 1000,
+    };
+    let flood = format!(
+        "url = 5, proxied = true, rate = 58, patience = '200ms', {}",
+        work(500)
+    );
+    assert_served(&site.run(&flood, 90..180, ""), 0.85);
+}
+
+#[test]
+#[ignore = "takes a while"]
 fn limit_lasts_while_the_smaller_of_two_floods_goes_on() {
     let flood = format!(
         "url = 0, keys = 1, rate = 10, patience = '30s', {} }},\n\

@@ -187,6 +187,7 @@ impl ActiveLimit {
             is_late: reference.is_some_and(|class| self.classes[class].is_too_late(now)),
             is_delayed,
             patience: self.evidence.patience,
+            backends: self.windows.len() as u32,
             has_small_windows: self.is_proved() && self.has_small_windows(),
         })
     }

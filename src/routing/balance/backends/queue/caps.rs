@@ -15,8 +15,10 @@
 //! between its requests.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::causes::CauseFinder;
 use super::claim::KeyIndex;
 use super::loads::{IntervalLoad, KeyLoads};
 use super::scheduler::QueueEntry;
@@ -37,14 +39,17 @@ const ADAPTIVE_SPEEDUP: u64 = 4;
 /// the backends are full for as long as its requests take.
 const CAUTIOUS_SPEEDUP: u64 = 2;
 
-/// The lowest cap: a request in flight for this share of the time.
-const CAP_MIN: f32 = 1.0 / 16.0;
+/// The lowest cap: all nodes together have a request at each backend for this share of the time.
+const PAUSED_LOAD: f32 = 0.25;
+const PAUSED_CAPS: RangeInclusive<f32> = 1.0 / 16.0..=0.75;
 
 /// After others were held up, a cap rests at this share of what was too much.
 const CEILING_SHARE: f32 = 7.0 / 8.0;
 
-/// The longest pause, in reviews. The time of a request in the queue of a backend counts too.
+/// The longest pause, in reviews. The time of a request in the queue of a backend counts too, so
+/// no request counts for longer than [`EXCESS_MAX`].
 const PAUSE_MAX: f32 = 80.0;
+const EXCESS_MAX: f32 = 8.0;
 
 /// Clients share their pauses if they are this many, and their work differs by less than this.
 const SHARING_CLIENTS_MIN: usize = 3;
@@ -73,6 +78,8 @@ pub(crate) struct BackendPressure {
     pub(crate) has_small_windows: bool,
     /// How long clients wait before they give up.
     pub(crate) patience: Duration,
+    /// The number of backends that the limit applies to.
+    pub(crate) backends: u32,
 }
 
 /// What the adaptive limit must know about causes that are being held back.
@@ -231,18 +238,20 @@ impl Caps {
         }
     }
 
-    /// Adjusts the caps under the adaptive limit, where only the `causes` of waits have one.
+    /// Adjusts the caps under the adaptive limit, where only the causes of waits have one.
     /// Returns true if others are held up.
     pub(super) fn review_causes<'w, H: 'w>(
         &mut self,
-        causes: &[KeyIndex],
-        flooder_work: impl Fn(KeyIndex) -> Option<f32>,
+        finder: &CauseFinder,
         loads: &KeyLoads,
         waiting: impl Iterator<Item = &'w QueueEntry<H>>,
         pressure: BackendPressure,
         now_micros: u64,
     ) -> bool {
+        let causes = &finder.causes();
         self.by_key.retain(|key, _| causes.contains(key));
+        let least = PAUSED_LOAD * pressure.backends as f32 / finder.nodes() as f32;
+        let least = least.clamp(*PAUSED_CAPS.start(), *PAUSED_CAPS.end());
         let speed = |key: KeyIndex, cap: &Cap| {
             if key.is_client() || cap.has_pauses() {
                 CAUTIOUS_SPEEDUP
@@ -274,9 +283,9 @@ impl Caps {
             let is_paused = self.by_key.get(&key).is_some_and(Cap::has_pauses);
             if pressure.is_delayed || is_paused && are_others_lost {
                 let cap = self.by_key.entry(key).or_insert(Cap::ONE);
-                cap.work = flooder_work(key);
+                cap.work = finder.flooder_work(key);
                 cap.is_stopped = pressure.is_delayed;
-                cap.back_off(now_micros);
+                cap.back_off(least, now_micros);
             }
         }
         waited >= REVIEW_MICROS
@@ -429,13 +438,13 @@ impl Cap {
         self.rest_micros = (waited * REST_FACTOR).min(REST_MICROS_MAX);
     }
 
-    /// Lowers the cap to the minimum, because many nodes may have many times too much in flight.
-    fn back_off(&mut self, now_micros: u64) {
+    /// Lowers the cap to the `least`, because many nodes may have many times too much in flight.
+    fn back_off(&mut self, least: f32, now_micros: u64) {
         self.changed_micros = now_micros;
         self.rest_micros = self.rest_micros.max(REST_MICROS_MAX / 3);
-        if self.in_flight_max > CAP_MIN {
-            self.ceiling = (self.in_flight_max.min(1.0) * CEILING_SHARE).max(CAP_MIN);
-            self.in_flight_max = CAP_MIN;
+        if self.in_flight_max > least {
+            self.ceiling = (self.in_flight_max.min(1.0) * CEILING_SHARE).max(least);
+            self.in_flight_max = least;
         }
     }
 
@@ -452,7 +461,7 @@ impl Cap {
         let has_pauses = self.has_pauses();
         self.excess = if has_pauses {
             let excess = self.excess + usage.in_flight.min(1) as f32 - self.in_flight_max;
-            excess.clamp(0.0, PAUSE_MAX * self.in_flight_max)
+            excess.clamp(0.0, EXCESS_MAX.min(PAUSE_MAX * self.in_flight_max))
         } else {
             0.0
         };

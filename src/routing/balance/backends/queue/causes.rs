@@ -20,6 +20,7 @@
 //! | a capped URL need be only a little slower | it loses its cap whenever there is a delay |
 //! | a quick, usual URL is no cause beside a heavier one | 2 of 120 hard floods relapse, not 0 |
 //! | nor is the main page | it is paused in a slowdown, which costs 10 to 35 points |
+//! | nor any unchanged URL beside a flood | a page of one second is paused, and gets 13 to 29 % |
 //! | a flooded URL is a cause in a cluster | 3 of 120 hard floods relapse; 2 points are lost |
 //! | but only if it has surged | an honest one gets 5 % for good after a slowdown |
 //! | or its few heavy clients | five clients on the main page cost 25 points |
@@ -181,7 +182,17 @@ impl CauseFinder {
             let heaviest = heaviest.filter(|(key, _)| self.leaves_others(*key, &suspects));
             self.found.extend(heaviest);
         }
+        self.causes()
+    }
+
+    /// Returns the latest causes.
+    pub(super) fn causes(&self) -> Vec<KeyIndex> {
         self.found.keys().copied().collect()
+    }
+
+    /// Returns about how many nodes the requests come through.
+    pub(super) fn nodes(&self) -> f64 {
+        self.demand.nodes()
     }
 
     /// Returns the seconds that a request of a client needs, if clients are the main causes. Beside
@@ -325,6 +336,12 @@ impl CauseFinder {
         let quickest: Vec<_> = all
             .filter(|one| one.work <= SLOW_URL_FACTOR * least)
             .collect();
+        let has_flood = suspects.iter().any(|(key, one)| {
+            let is_surging = |class: &UrlDemand| class.is_surging(one.requests / requests);
+            let is_heavy_client = key.is_client() && self.has_many_requests(one);
+            one.weight > MAJOR_SHARE * heaviest
+                && (is_heavy_client || self.demand.url(*key).is_some_and(is_surging))
+        });
         let mut explained = 0.0;
         // The share of the remaining suspects that have no cap.
         let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
@@ -341,9 +358,17 @@ impl CauseFinder {
             // An ordinary page is more likely a victim of the heavier one.
             let is_minor = suspect.kind == SuspectKind::UsualUrl && suspect.weight < heaviest;
             // And a cap on the main page would cost more requests than it saves.
-            let is_main = |class: &UrlDemand| class.is_main(suspect.requests / requests);
-            let is_victim =
-                suspect.work < SLOW_WORK && (is_minor || self.demand.url(key).is_some_and(is_main));
+            let of_requests = suspect.requests / requests;
+            let steady = self
+                .demand
+                .url(key)
+                .filter(|url| url.is_steady(of_requests));
+            let is_main = of_requests > 0.5 && steady.is_some();
+            let is_victim = suspect.work < SLOW_WORK && (is_minor || is_main);
+            // However slow it is, the backends had coped with it before the flood.
+            let usual = steady.and_then(UrlDemand::usual);
+            let is_bystander =
+                has_flood && usual.is_some_and(|usual| suspect.work < SLOW_URL_FACTOR * usual);
             let share_min = match suspect.kind {
                 SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
                 _ => SHARE_MIN,
@@ -356,7 +381,10 @@ impl CauseFinder {
                 suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
             let is_hidden =
                 (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (share + uncapped);
-            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest, has_cap(key)) {
+            if (is_needed || is_hidden)
+                && !is_bystander
+                && suspect.can_make_room_for(&quickest, has_cap(key))
+            {
                 self.found.insert(key, suspect);
                 self.has_harmful_cause |= is_harmful && self.has_many_requests(&suspect);
             }

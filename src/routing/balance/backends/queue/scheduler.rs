@@ -447,12 +447,11 @@ impl<H> QueueScheduler<H> {
     ) {
         if self.caps.is_due(now_micros) {
             let has_cap = |key| self.caps.contains(key);
-            let causes = self.causes.find(polls, pressure, has_cap, now_micros);
+            self.causes.find(polls, pressure, has_cap, now_micros);
             let waiting = fronts(&self.subqueues);
-            let work = |key| self.causes.flooder_work(key);
             let is_held_up =
                 self.caps
-                    .review_causes(&causes, work, &self.loads, waiting, pressure, now_micros);
+                    .review_causes(&self.causes, &self.loads, waiting, pressure, now_micros);
             let is_waiting = |key| fronts(&self.subqueues).any(|one| one.claim.has(key));
             let is_present = |key| self.loads.get(key) > 0 || is_waiting(key);
             self.causes.note_presence(is_present, now_micros);

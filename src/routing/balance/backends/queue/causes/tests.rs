@@ -18,6 +18,7 @@ const PRESSURE: BackendPressure = BackendPressure {
     is_delayed: false,
     has_small_windows: false,
     patience: Duration::from_secs(4),
+    backends: 2,
 };
 const END: u64 = 120_000_000;
 
@@ -236,6 +237,20 @@ fn few_costly_requests_count_for_a_url_while_others_are_late_and_no_flood_is_lar
         }
         let found = causes.find(ClassSet::default(), late, |_| false, END);
         assert!(found.contains(&url(FILES)), "others stay held up");
+    }
+}
+
+#[test]
+fn slow_page_that_has_not_changed_is_no_cause_beside_a_flood() {
+    for (flood, is_cause) in [(0, true), (300, false)] {
+        let mut causes = CauseFinder::default();
+        let quick = Traffic {
+            millis: 100,
+            ..usual(OTHER_FILES, flood)
+        };
+        find(&mut causes, &[usual(SEARCH, 8), quick], 0);
+        let found = causes.find(ClassSet::default(), PRESSURE, |_| true, END);
+        assert_eq!(found.contains(&url(SEARCH)), is_cause, "{flood} a second");
     }
 }
 
