@@ -261,11 +261,16 @@ impl ActiveLimit {
         self.classes.add_late(classes);
     }
 
-    /// Records which classes were nearly always prompt before the limit, and their shares of the
-    /// requests.
-    pub(super) fn set_history(&mut self, reliable: ClassSet, usual_shares: [f32; CLASSES]) {
-        self.classes
-            .set_history(reliable.with(self.evidence.class), usual_shares);
+    /// Records which classes were nearly always prompt before the limit, their shares of the
+    /// requests, and their longest times.
+    pub(super) fn set_history(
+        &mut self,
+        reliable: ClassSet,
+        shares: [f32; CLASSES],
+        longest: impl Iterator<Item = (UrlClass, Duration)>,
+    ) {
+        let reliable = reliable.with(self.evidence.class);
+        self.classes.set_history(reliable, shares, longest);
     }
 
     /// Records that a client has left early. Its class may be what fills the backends, and each of
@@ -424,7 +429,7 @@ impl ActiveLimit {
             let is_shrinking = took > PROOF_TIME_MIN && self.proof.note_backlog(took);
             // Other nodes may have begun later, and their slow requests have yet to get pauses.
             if is_shrinking || self.is_shared_drain() && self.is_draining(request.backend) {
-                self.deadline = now + DRAIN_MAX;
+                self.deadline = self.deadline.max(now + DRAIN_MAX.min(4 * took));
             }
             if self.is_draining(request.backend)
                 && self.quick_time(request.class).is_some()
@@ -435,7 +440,7 @@ impl ActiveLimit {
             }
         }
         if self
-            .quick_time(request.class)
+            .proving_time(request.class)
             .is_some_and(|time| took < time)
         {
             self.proof.count_quick(now.saturating_sub(took), now);
@@ -710,6 +715,12 @@ impl ActiveLimit {
         } else if !is_delayed && !awaits_base {
             window.increase(acknowledgement);
         }
+    }
+
+    /// Returns the quick time of a class, unless it was that quick before the drain too.
+    fn proving_time(&self, class: UrlClass) -> Option<Duration> {
+        let time = self.quick_time(class)?;
+        (self.is_proved() || self.classes.longest(class) >= time).then_some(time)
     }
 
     /// Returns the time within which a response shows that the delay has gone. `None` if the delay

@@ -1,5 +1,6 @@
 //! The URL classes that an active limit applies to, and how their times compare.
 
+use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ pub(super) struct LimitedClasses {
     times: [ClassTimes; CLASSES],
     /// The share of the requests that each had before the limit, at most.
     usual_shares: Option<[f32; CLASSES]>,
+    /// The longest time that a late request of each has taken.
+    longest: BTreeMap<UrlClass, Duration>,
     /// How long clients wait before they give up.
     patience: Duration,
 }
@@ -44,6 +47,7 @@ impl LimitedClasses {
             bypassing_end: Duration::ZERO,
             times,
             usual_shares: None,
+            longest: BTreeMap::new(),
             patience,
         }
     }
@@ -65,13 +69,23 @@ impl LimitedClasses {
         self.add(classes);
     }
 
-    pub(super) fn set_history(&mut self, reliable: ClassSet, usual_shares: [f32; CLASSES]) {
+    pub(super) fn set_history(
+        &mut self,
+        reliable: ClassSet,
+        usual_shares: [f32; CLASSES],
+        longest: impl Iterator<Item = (UrlClass, Duration)>,
+    ) {
+        self.longest = longest.collect();
         self.reliable = reliable;
         self.usual_shares = Some(usual_shares);
     }
 
     pub(super) fn usual_share(&self, class: UrlClass) -> Option<f32> {
         Some(self.usual_shares?[class.index()])
+    }
+
+    pub(super) fn longest(&self, class: UrlClass) -> Duration {
+        self.longest.get(&class).copied().unwrap_or_default()
     }
 
     pub(super) fn set_bypassing(&mut self, classes: ClassSet, now: Duration) {
@@ -109,6 +123,8 @@ impl LimitedClasses {
             self.late = self.late.without(request.class);
             return;
         }
+        let longest = self.longest.entry(request.class).or_default();
+        *longest = took.max(*longest);
         // A site with many similar pages must not need longer to see that all have become slower.
         let usual = self.usual_or_max(request.class);
         for class in self.late.without(request.class).iter() {

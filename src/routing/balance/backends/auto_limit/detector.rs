@@ -74,6 +74,8 @@ struct Streak {
     sent: Duration,
     /// The least by which they have lately exceeded the usual time.
     delay: Duration,
+    /// The longest time that one has taken.
+    longest: Duration,
     /// How often the delay has risen. It never falls, because clients that leave hide the rest of
     /// the rise.
     rises: u8,
@@ -199,6 +201,12 @@ impl Detector {
         Some(self.streaks.get(&class)?.usual)
     }
 
+    /// Returns the longest time of each late class. Any request whose client has left may be long.
+    pub(super) fn longest_times(&self) -> impl Iterator<Item = (UrlClass, Duration)> {
+        let streaks = self.streaks.iter();
+        streaks.map(|(class, one)| (*class, one.longest))
+    }
+
     /// Returns when the newest late request of a class was sent, if none was prompt since.
     pub(super) fn newest_late(&self, class: UrlClass) -> Option<Duration> {
         Some(self.streaks.get(&class)?.sent)
@@ -302,6 +310,7 @@ impl Detector {
             responded: now,
             sent: Duration::ZERO,
             delay,
+            longest: sample.took,
             rises: 0,
             has_responses: false,
             only_client: Some(sample.client),
@@ -309,6 +318,12 @@ impl Detector {
         });
         streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
+        let most = if sample.has_response {
+            sample.took
+        } else {
+            DRAIN_MAX
+        };
+        streak.longest = streak.longest.max(most);
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
         if sample.has_response {

@@ -261,9 +261,10 @@ impl AutoLimit {
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
         let restraint = self.queue.restraint();
         let congestion = self.queue.congestion(now_micros);
-        // Requests that wait for a cap show nothing about the windows.
+        // Requests that wait for a cap show nothing about the windows. A flood that leaves at once
+        // lets the queue run empty now and then.
         let is_congested = !self.queue.has_caps()
-            && congestion.is_some_and(|congestion| congestion.lasted >= IDLE_MAX);
+            && congestion.is_some_and(|queue| queue.lasted >= IDLE_MAX || queue.is_newest_first);
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;

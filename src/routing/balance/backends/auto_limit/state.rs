@@ -272,7 +272,8 @@ impl LimitState {
         active.add_late_classes(detector.late_classes(1));
         let is_reliable = |class: &UrlClass| group.history().is_prompt(*class);
         let shares = group.history().usual_shares(self.now.as_micros() as u64);
-        active.set_history(ClassSet::ALL.iter().filter(is_reliable).collect(), shares);
+        let reliable = ClassSet::ALL.iter().filter(is_reliable).collect();
+        active.set_history(reliable, shares, detector.longest_times());
         self.activate(active);
         self.log_start(group);
     }

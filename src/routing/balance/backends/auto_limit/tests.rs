@@ -3,6 +3,7 @@
 use super::detector::Detector;
 use super::peers::PeerLimits;
 use super::*;
+use crate::backends::judgement::CLASSES;
 
 const USUAL: Duration = Duration::from_millis(100);
 const FIRST: BackendSlot = BackendSlot(0);
@@ -194,6 +195,23 @@ fn first_node_of_a_drain_pauses_causes_once_another_has_joined_but_is_not_kept_b
         peers.note_follower(now);
         active.follow(&peers, now);
         assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
+    }
+}
+
+#[test]
+fn class_that_has_not_met_the_delay_cannot_prove_the_limit() {
+    for (longest, phase) in [(150, LimitPhase::Draining), (2000, LimitPhase::Limiting)] {
+        let mut active = begin(LimitPhase::Draining, None);
+        active.add_late_classes(ClassSet::default().with(files()));
+        let times = [(files(), millis(longest))].into_iter();
+        active.set_history(ClassSet::ALL, [0.5; CLASSES], times);
+        let mut now = Duration::ZERO;
+        for _ in 0..5 {
+            let request = active.send(FIRST, files(), now).unwrap();
+            now += millis(150);
+            active.record_response(request, millis(150), now);
+        }
+        assert_eq!(active.phase(), phase, "{longest} ms");
     }
 }
 

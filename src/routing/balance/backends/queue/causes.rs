@@ -35,7 +35,8 @@
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
 //! makes all requests long. Also rejected: comparing the mean response times of the URLs, which a
 //! shrinking backlog distorts; and letting a node acquit a cause whose pause has not helped, after
-//! which the nodes disagree.
+//! which the nodes disagree. An unchanged URL stays spared when others are held up, because those
+//! are often its own clients.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -336,12 +337,13 @@ impl CauseFinder {
         let quickest: Vec<_> = all
             .filter(|one| one.work <= SLOW_URL_FACTOR * least)
             .collect();
-        let has_flood = suspects.iter().any(|(key, one)| {
+        let floods = suspects.iter().filter(|(key, one)| {
             let is_surging = |class: &UrlDemand| class.is_surging(one.requests / requests);
             let is_heavy_client = key.is_client() && self.has_many_requests(one);
             one.weight > MAJOR_SHARE * heaviest
                 && (is_heavy_client || self.demand.url(*key).is_some_and(is_surging))
         });
+        let of_floods: f64 = floods.map(|(_, one)| one.requests).sum();
         let mut explained = 0.0;
         // The share of the remaining suspects that have no cap.
         let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
@@ -358,17 +360,13 @@ impl CauseFinder {
             // An ordinary page is more likely a victim of the heavier one.
             let is_minor = suspect.kind == SuspectKind::UsualUrl && suspect.weight < heaviest;
             // And a cap on the main page would cost more requests than it saves.
-            let of_requests = suspect.requests / requests;
-            let steady = self
-                .demand
-                .url(key)
-                .filter(|url| url.is_steady(of_requests));
-            let is_main = of_requests > 0.5 && steady.is_some();
+            let class = self.demand.url(key);
+            let is_main = class.is_some_and(|url| url.is_main(suspect.requests / requests));
             let is_victim = suspect.work < SLOW_WORK && (is_minor || is_main);
             // However slow it is, the backends had coped with it before the flood.
-            let usual = steady.and_then(UrlDemand::usual);
-            let is_bystander =
-                has_flood && usual.is_some_and(|usual| suspect.work < SLOW_URL_FACTOR * usual);
+            let of_others = suspect.requests / (requests - of_floods);
+            let is_bystander = of_floods > 0.0
+                && class.is_some_and(|url| url.is_unchanged(of_others, suspect.work));
             let share_min = match suspect.kind {
                 SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
                 _ => SHARE_MIN,

@@ -394,9 +394,16 @@ impl UrlDemand {
             .is_some_and(|usual| share * (1.0 - usual) > ODDS_FACTOR * usual * (1.0 - share))
     }
 
-    /// Reports whether it is known to have no surge with this `share` of the requests.
-    pub(super) fn is_steady(&self, share: f64) -> bool {
-        self.usual_share.is_some() && !self.is_surging(share)
+    /// Reports whether this `share` of the requests and their `work` are less than twice the usual.
+    pub(super) fn is_unchanged(&self, share: f64, work: f64) -> bool {
+        let usual = self.usual_share.zip(self.usual);
+        usual.is_some_and(|usual| share < 2.0 * usual.0 && work < 2.0 * usual.1)
+    }
+
+    /// Reports whether it has most of the requests with this `share`, and is known to be as popular
+    /// as usual.
+    pub(super) fn is_main(&self, share: f64) -> bool {
+        share > 0.5 && self.usual_share.is_some() && !self.is_surging(share)
     }
 
     pub(super) fn peak_rate(&self) -> f64 {

@@ -170,6 +170,11 @@ fn slow_url_is_found_beside_a_capped_flood_once_others_stay_held_up() {
     let client = claim(7, PAGES).key();
     let mut causes = CauseFinder::default();
     let mut found = find(&mut causes, &[flood, usual(SEARCH, 1)], 0);
+    let was_rarer = WorkSample {
+        usual_share: Some(0.02),
+        ..sample(SEARCH, 1000, 0)
+    };
+    causes.demand.record(&claim(8, SEARCH), was_rarer, END);
     for _ in 0..HELD_UP_REVIEWS {
         assert_eq!(found, [client]);
         causes.review(true, BackendPressure::default());
