@@ -366,7 +366,8 @@ impl CauseFinder {
             // However slow it is, the backends had coped with it before the flood.
             let of_others = suspect.requests / (requests - of_floods);
             let is_bystander = of_floods > 0.0
-                && class.is_some_and(|url| url.is_unchanged(of_others, suspect.work));
+                && class.is_some_and(|url| url.is_unchanged(of_others, suspect.work))
+                && !self.has_far_quicker_pages(suspect.work);
             let share_min = match suspect.kind {
                 SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
                 _ => SHARE_MIN,
@@ -425,6 +426,14 @@ impl CauseFinder {
             causes.retain(|(key, _)| is_delaying || has_cap(*key));
             self.found.extend(causes);
         }
+    }
+
+    /// Reports whether a third of the usual requests need less than a quarter of this `work`. Those
+    /// need protection from a popular slow URL, because its share shows no surge.
+    fn has_far_quicker_pages(&self, work: f64) -> bool {
+        let is_quicker = |url: &&UrlDemand| url.usual().is_some_and(|usual| 4.0 * usual < work);
+        let quicker = self.demand.urls().map(|(_, url)| url).filter(is_quicker);
+        3.0 * quicker.filter_map(UrlDemand::usual_share).sum::<f64>() > 1.0
     }
 
     /// Reports whether other requests would still be sent if this `key` became a cause. Otherwise

@@ -387,6 +387,10 @@ impl UrlDemand {
         self.usual
     }
 
+    pub(super) fn usual_share(&self) -> Option<f64> {
+        self.usual_share
+    }
+
     /// Reports whether it would have far more requests than usual with this `share` of them.
     pub(super) fn is_surging(&self, share: f64) -> bool {
         const ODDS_FACTOR: f64 = 4.0;

@@ -247,13 +247,20 @@ fn few_costly_requests_count_for_a_url_while_others_are_late_and_no_flood_is_lar
 
 #[test]
 fn slow_page_that_has_not_changed_is_no_cause_beside_a_flood() {
-    for (flood, is_cause) in [(0, true), (300, false)] {
+    for (flood, quick_share, is_cause) in [(0, 0.05, true), (300, 0.05, false), (300, 0.5, true)] {
         let mut causes = CauseFinder::default();
         let quick = Traffic {
             millis: 100,
             ..usual(OTHER_FILES, flood)
         };
         find(&mut causes, &[usual(SEARCH, 8), quick], 0);
+        for url in [FILES, PAGES] {
+            let sample = WorkSample {
+                usual_share: Some(quick_share),
+                ..sample(url, MILLIS[url as usize], 0)
+            };
+            causes.demand.record(&claim(8, url), sample, END);
+        }
         let found = causes.find(ClassSet::default(), PRESSURE, |_| true, END);
         assert_eq!(found.contains(&url(SEARCH)), is_cause, "{flood} a second");
     }
