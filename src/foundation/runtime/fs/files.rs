@@ -210,8 +210,9 @@ pub fn while_progressing<T: Send + 'static>(
             let done = work(&move || {
                 let _ = alive.send(None);
             });
-            let _ = sender.send(Some(done));
+            // The caller may read many more files before this thread runs again.
             drop(place);
+            let _ = sender.send(Some(done));
         })?;
     loop {
         match results.recv_timeout(limit) {
