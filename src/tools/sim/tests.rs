@@ -7,6 +7,7 @@ mod auto_limit;
 mod backlog;
 mod breaker;
 mod floods;
+mod generated_floods;
 mod kinds;
 mod mixed;
 mod target;

@@ -17,18 +17,19 @@ use super::detector::Evidence;
 use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
 use super::proof::{Proof, VERDICT_LENGTH};
 use super::state::Conclusion;
+use super::traffic::RecentTraffic;
 use super::window::{PendingRequest, SentRequest, Window};
-use crate::backends::judgement::{
-    CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
-};
+use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 use crate::backends::queue::caps::{BackendPressure, Restraint};
+use crate::backends::queue::causes::TrafficLevel;
 use crate::backends::queue::demand::WorkSample;
 
 /// How long a response from behind a backlog is awaited.
 pub(super) const DRAIN_MAX: Duration = Duration::from_secs(45);
 
-/// The least time that is allowed from that response until the proof.
+/// The least time that is allowed from that response until the proof, also in usual times.
 const PROOF_TIME_MIN: Duration = Duration::from_secs(10);
+const PROOF_ROUNDS: u32 = 20;
 
 /// The limit ends when no request has waited for this long.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
@@ -69,8 +70,7 @@ pub(super) struct ActiveLimit {
     /// The number of the newest request.
     newest: u64,
     proof: Proof,
-    /// Until when slow responses refute nothing, because the end would release a flood.
-    flood_end: Duration,
+    traffic: RecentTraffic,
     /// The number of other nodes that need the limit too. A request can meet their queue.
     peers: u32,
 }
@@ -97,14 +97,14 @@ impl ActiveLimit {
             began: now,
             deadline: now + DRAIN_MAX,
             congested: now,
-            classes: LimitedClasses::new(evidence.bypassing.union(slow), times, evidence.patience),
+            classes: LimitedClasses::new(evidence.bypassing.union(slow), times, evidence),
             windows: BTreeMap::new(),
             others: None,
             released: BTreeSet::new(),
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
             proof: Proof::default(),
-            flood_end: Duration::ZERO,
+            traffic: RecentTraffic::new(now),
             peers: 0,
         };
         active.classes.set_bypassing(evidence.bypassing, now);
@@ -121,7 +121,7 @@ impl ActiveLimit {
     ) -> ActiveLimit {
         let times = [ClassTimes::new(None, now); CLASSES];
         ActiveLimit {
-            classes: LimitedClasses::new(classes, times, evidence.patience),
+            classes: LimitedClasses::new(classes, times, evidence),
             others: Some(Window::resume(size)),
             deadline: now + IDLE_MAX,
             ..ActiveLimit::new(evidence, LimitPhase::Limiting, None, |_| None, now)
@@ -210,7 +210,6 @@ impl ActiveLimit {
             } else {
                 times.usual()
             },
-            usual_share: self.classes.usual_share(request.class),
             has_response: took.is_some(),
             was_behind_backlog: request.is_behind_backlog,
         }
@@ -241,7 +240,7 @@ impl ActiveLimit {
         let window = self.windows.get(&backend);
         let is_slower = self.others.is_none()
             && window.is_some_and(|one| one.is_in_vain(now))
-            && now >= self.flood_end;
+            && !self.traffic.is_flooded(now);
         if is_slower {
             self.windows.remove(&backend);
             self.released.insert(backend);
@@ -257,20 +256,8 @@ impl ActiveLimit {
         self.released.contains(&backend)
     }
 
-    pub(super) fn add_late_classes(&mut self, classes: ClassSet) {
-        self.classes.add_late(classes);
-    }
-
-    /// Records which classes were nearly always prompt before the limit, their shares of the
-    /// requests, and their longest times.
-    pub(super) fn set_history(
-        &mut self,
-        reliable: ClassSet,
-        shares: [f32; CLASSES],
-        longest: impl Iterator<Item = (UrlClass, Duration)>,
-    ) {
-        let reliable = reliable.with(self.evidence.class);
-        self.classes.set_history(reliable, shares, longest);
+    pub(super) fn classes_mut(&mut self) -> &mut LimitedClasses {
+        &mut self.classes
     }
 
     /// Records that a client has left early. Its class may be what fills the backends, and each of
@@ -279,16 +266,6 @@ impl ActiveLimit {
         // A quicker class may bypass the queue, and its responses would acknowledge the flood.
         if self.is_shared_drain() && self.classes.usual_or_max(class) >= self.evidence.usual {
             self.classes.add(ClassSet::default().with(class));
-        }
-    }
-
-    /// Records that the `others` have had prompt responses while `class` had none. If the limit had
-    /// cured that class, they have acknowledged requests that were still in the queue.
-    pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
-        let known = self.classes.bypassing(now);
-        // Once for each recovery, because a class that hangs stays late.
-        if !known.contains(class) && self.classes[class].take_recovery() {
-            self.classes.set_bypassing(known.union(others), now);
         }
     }
 
@@ -343,9 +320,7 @@ impl ActiveLimit {
         }
         let is_proved = self.is_proved();
         let times = self.classes[class];
-        let is_slow = |time: Duration| time.as_millis() >= POLL_MILLIS_MIN.into();
-        // If the queue has shown in a slow class, such requests are the work itself.
-        let may_be_poll = times.expected().is_some_and(is_slow) && !is_slow(self.evidence.usual);
+        let may_be_poll = self.classes.may_be_poll(class);
         let time = match times.base() {
             Some(base) if !may_be_poll => base,
             _ => self.evidence.usual,
@@ -410,7 +385,7 @@ impl ActiveLimit {
             return;
         }
         let window = self.windows.get(&request.backend);
-        if self.may_bypass_queue(request.class, took, now)
+        if self.classes.may_bypass_queue(request.class, took, now)
             && !window.is_some_and(|window| window.is_next(request.number))
         {
             return self.withdraw(request, now);
@@ -424,7 +399,8 @@ impl ActiveLimit {
                     self.phase = LimitPhase::Limiting;
                     return self.cancel();
                 }
-                self.deadline = now + (3 * took).clamp(PROOF_TIME_MIN, DRAIN_MAX);
+                let time = (3 * took).max(PROOF_ROUNDS * self.evidence.usual);
+                self.deadline = now + time.clamp(PROOF_TIME_MIN, DRAIN_MAX);
             }
             let is_shrinking = took > PROOF_TIME_MIN && self.proof.note_backlog(took);
             // Other nodes may have begun later, and their slow requests have yet to get pauses.
@@ -473,6 +449,7 @@ impl ActiveLimit {
 
     /// Records that a request waits for the limit, and whether the queue is full or never empties.
     pub(super) fn note_waiting(&mut self, is_congested: bool, now: Duration) {
+        self.traffic.note_wait(now);
         if is_congested {
             self.congested = now;
         }
@@ -492,8 +469,25 @@ impl ActiveLimit {
         if restraint.has_pending_pause {
             self.classes.restart_delays(now);
         }
-        if restraint.has_flood && self.is_proved() {
-            self.flood_end = now + IDLE_MAX;
+    }
+
+    /// Records how the traffic compares with that before the limit.
+    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, now: Duration) {
+        if self.phase == LimitPhase::Testing {
+            return;
+        }
+        self.traffic.record(traffic, now);
+        let TrafficLevel::Flooded(classes) = traffic else {
+            return;
+        };
+        self.classes.set_flooded(classes);
+        if self.traffic.has_waited_lately(now) {
+            self.prolong(now);
+        }
+        // The slow requests of a flood can prevent the proof, but it must not be released.
+        let is_ending = now + REPORT_INTERVAL >= self.deadline && !self.is_shared();
+        if is_ending && !self.is_proved() && self.has_response() {
+            self.begin_limiting(now);
         }
     }
 
@@ -534,7 +528,7 @@ impl ActiveLimit {
     pub(super) fn is_slower_too(&self, now: Duration) -> bool {
         let reference = self.classes.reference(now);
         let is_slow = reference.is_some_and(|class| self.classes[class].has_long_delay(now));
-        self.is_proved() && is_slow && now >= self.flood_end
+        self.is_proved() && is_slow && !self.traffic.is_flooded(now)
     }
 
     /// Returns the least delay that would show a queue after this `conclusion`, even if it came at
@@ -605,7 +599,7 @@ impl ActiveLimit {
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
         let expected = self.classes[class].expected();
         let both = self.windows.get(&backend).zip(expected);
-        self.is_proved()
+        self.phase != LimitPhase::Testing
             && !self.classes[class].has_stale_base(now)
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
@@ -642,13 +636,6 @@ impl ActiveLimit {
         self.windows.values().any(Window::is_drained)
     }
 
-    /// Reports whether a response may have come from a cache.
-    fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
-        let is_too_quick =
-            took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
-        is_too_quick || self.classes.bypassing(now).contains(class)
-    }
-
     fn covers(&self, backend: BackendSlot) -> bool {
         self.others.is_some() || self.windows.contains_key(&backend)
     }
@@ -656,11 +643,18 @@ impl ActiveLimit {
     /// The slow checks must be of several classes if several were late, because one that has become
     /// slow by itself may be what fills the backends.
     fn is_refuted(&self, now: Duration) -> bool {
+        let is_in_vain = |class| self.classes[class].is_in_vain(now);
+        if self.is_proved()
+            && self.traffic.is_usual()
+            && self.classes.reference(now).is_some_and(is_in_vain)
+        {
+            return true;
+        }
         let checks = || {
             let slow = self.proof.slow_checks(now);
             slow.filter(|class| !self.blames_other_nodes(*class, false, now))
         };
-        if checks().count() < VERDICT_LENGTH || now < self.flood_end {
+        if checks().count() < VERDICT_LENGTH || self.traffic.is_flooded(now) {
             return false;
         }
         let slow: ClassSet = checks().collect();

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::proof::VERDICT_LENGTH;
+
 /// This many slow responses in a row are no chance.
 const LASTING_RESPONSES: u32 = 30;
 
@@ -228,6 +230,12 @@ impl ClassTimes {
     /// Returns the time since a response last took about the usual time.
     pub(super) fn queued_for(self, now: Duration) -> Duration {
         now.saturating_sub(self.undelayed)
+    }
+
+    /// Reports whether the limit has not brought back the usual time on any node for half a minute.
+    pub(super) fn is_in_vain(self, now: Duration) -> bool {
+        self.delay.responses as usize >= VERDICT_LENGTH
+            && now > self.delay.began + 3 * STANDING_DELAY
     }
 
     /// Reports whether no node has had a response in about the usual time for long.

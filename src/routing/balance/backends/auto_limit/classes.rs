@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use super::active::DRAIN_MAX;
 use super::class_times::ClassTimes;
+use super::detector::Evidence;
 use super::window::SentRequest;
-use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
+use crate::backends::judgement::{
+    CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
+};
 
 /// By this factor, the time of a class is beyond what a changing queue explains.
 const CLEARLY_SLOWER: u32 = 2;
@@ -28,27 +31,27 @@ pub(super) struct LimitedClasses {
     /// Their responses acknowledge no earlier request.
     bypassing: ClassSet,
     bypassing_end: Duration,
+    /// Those of the latest flood, which can choose their response times.
+    flooded: ClassSet,
     times: [ClassTimes; CLASSES],
-    /// The share of the requests that each had before the limit, at most.
-    usual_shares: Option<[f32; CLASSES]>,
     /// The longest time that a late request of each has taken.
     longest: BTreeMap<UrlClass, Duration>,
-    /// How long clients wait before they give up.
-    patience: Duration,
+    /// The evidence with which the limit has begun.
+    evidence: Evidence,
 }
 
 impl LimitedClasses {
-    pub(super) fn new(all: ClassSet, times: [ClassTimes; CLASSES], patience: Duration) -> Self {
+    pub(super) fn new(all: ClassSet, times: [ClassTimes; CLASSES], evidence: Evidence) -> Self {
         LimitedClasses {
             all,
             late: ClassSet::default(),
             reliable: ClassSet::ALL,
             bypassing: ClassSet::default(),
             bypassing_end: Duration::ZERO,
+            flooded: ClassSet::default(),
             times,
-            usual_shares: None,
             longest: BTreeMap::new(),
-            patience,
+            evidence,
         }
     }
 
@@ -69,19 +72,19 @@ impl LimitedClasses {
         self.add(classes);
     }
 
+    /// Records which classes were nearly always prompt before the limit, and their longest times.
     pub(super) fn set_history(
         &mut self,
         reliable: ClassSet,
-        usual_shares: [f32; CLASSES],
         longest: impl Iterator<Item = (UrlClass, Duration)>,
     ) {
         self.longest = longest.collect();
-        self.reliable = reliable;
-        self.usual_shares = Some(usual_shares);
+        let pages = reliable.iter().filter(|one| !self.may_be_poll(*one));
+        self.reliable = pages.chain([self.evidence.class]).collect();
     }
 
-    pub(super) fn usual_share(&self, class: UrlClass) -> Option<f32> {
-        Some(self.usual_shares?[class.index()])
+    pub(super) fn set_flooded(&mut self, flooded: ClassSet) {
+        self.flooded = flooded;
     }
 
     pub(super) fn longest(&self, class: UrlClass) -> Duration {
@@ -99,6 +102,33 @@ impl LimitedClasses {
         } else {
             ClassSet::default()
         }
+    }
+
+    /// Records that the `others` have had prompt responses while `class` had none. If the limit had
+    /// cured that class, they have acknowledged requests that were still in the queue.
+    pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
+        let known = self.bypassing(now);
+        // Once for each recovery, because a class that hangs stays late.
+        if !known.contains(class) && self[class].take_recovery() {
+            self.set_bypassing(known.union(others), now);
+        }
+    }
+
+    /// Reports whether a response may have come from a cache, or has ended a poll early.
+    pub(super) fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
+        let is_too_quick =
+            took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
+        let is_short_poll = self.may_be_poll(class) && 2 * took < self.usual_or_max(class);
+        is_too_quick || is_short_poll || self.bypassing(now).contains(class)
+    }
+
+    /// Reports whether a class takes as long as a poll. If the queue has shown in one that is about
+    /// as slow, such requests are the work itself.
+    pub(super) fn may_be_poll(&self, class: UrlClass) -> bool {
+        let work = self.evidence.usual.max(self.evidence.work);
+        self[class].expected().is_some_and(|time| {
+            time.as_millis() >= POLL_MILLIS_MIN.into() && time > CLEARLY_SLOWER * work
+        })
     }
 
     /// Returns the usual time of a class. One that has none counts as the slowest.
@@ -153,7 +183,10 @@ impl LimitedClasses {
     pub(super) fn reference(&self, now: Duration) -> Option<UrlClass> {
         let late = self.reliable_among(self.late);
         let usually_quickest = || late.min_by_key(|class| self.usual_or_max(*class));
-        self.quickest(now).or_else(usually_quickest)
+        let unflooded = self.flooded.iter().fold(self.all, ClassSet::without);
+        self.quickest(unflooded, now)
+            .or_else(|| self.quickest(self.all, now))
+            .or_else(usually_quickest)
     }
 
     /// Reports whether a class has become slow by itself: another is about as quick, and not late.
@@ -165,7 +198,7 @@ impl LimitedClasses {
             let usual = self.usual_or_max(other);
             let bound = f64::from(CLEARLY_SLOWER) * own.min(usual.as_secs_f64());
             let best = self[other].best_seconds(now);
-            usual < self.patience / 2 && best.is_some_and(|best| best <= bound)
+            usual < self.evidence.patience / 2 && best.is_some_and(|best| best <= bound)
         };
         self[class].has_slowed() && self.reliable_among(self.all).any(is_as_quick)
     }
@@ -173,18 +206,21 @@ impl LimitedClasses {
     /// Returns the class whose responses have lately been the quickest, if that is certain. A queue
     /// blurs the difference. So if this class is late, or a late one is usually quicker, the
     /// difference must be clear, and the queue short enough for clients.
-    fn quickest(&self, now: Duration) -> Option<UrlClass> {
+    fn quickest(&self, among: ClassSet, now: Duration) -> Option<UrlClass> {
         let best = |class: UrlClass| self[class].best_seconds(now);
-        let reliable = self.reliable_among(self.all);
+        let reliable = self.reliable_among(among);
         let all = reliable.filter_map(|class| Some((class, best(class)?)));
         let (quickest, least) = all.min_by(|one, other| one.1.total_cmp(&other.1))?;
         let usual = self.usual_or_max(quickest);
         let is_late = least > late_after(usual.min(DRAIN_MAX)).as_secs_f64();
-        let others = self.late.without(quickest).iter();
+        let others = among
+            .without(quickest)
+            .iter()
+            .filter(|other| self.late.contains(*other));
         let mut rivals = others.filter(|other| is_late || self.usual_or_max(*other) < usual);
         let bound = f64::from(CLEARLY_SLOWER) * least;
         let is_slower = |rival| best(rival).is_some_and(|own| own > bound);
-        let is_useful = least < self.patience.as_secs_f64();
+        let is_useful = least < self.evidence.patience.as_secs_f64();
         rivals
             .all(|rival| is_useful && is_slower(rival))
             .then_some(quickest)

@@ -38,6 +38,9 @@ const MEMORY: Duration = Duration::from_secs(5);
 /// limit. The price is that they also start it when a nearly full database becomes slower.
 const MEMORY_MAX: Duration = Duration::from_secs(20);
 
+/// Only a class that usually takes less than this shows anything by its silence.
+const PAGE_MAX: Duration = Duration::from_secs(4);
+
 /// The late requests of a group, or of one backend.
 #[derive(Default)]
 pub(super) struct Detector {
@@ -136,9 +139,18 @@ impl Detector {
                 {
                     self.unreported = Some(delay);
                 }
-                self.add_response(sample.class, delay, now);
+                // The delays of polls would hide the rise of the pages.
+                if self.streaks.get(&sample.class).is_some_and(Streak::is_page)
+                    || !self.has_late_page()
+                {
+                    self.add_response(sample.class, delay, now);
+                }
             }
             (Some(_), false) => self.add_lost(sample, now),
+            // A flood that leaves early has no usual time, but most of the responses.
+            (None, true) if sample.usual.or(self.usual_time(sample.class)).is_none() => {
+                self.record_peer_delay(sample.took, now)
+            }
             (None, true) => self.end_streak(sample.class),
             (None, false) => {}
         }
@@ -223,19 +235,33 @@ impl Detector {
     /// key, a quiet node does not wait for a long streak, while its backlog outgrows a drain.
     pub(super) fn awaits_responses(&self, has_key: bool) -> bool {
         self.streaks.values().any(|streak| {
-            let is_early = has_key && streak.is_unusual() && streak.has_lasted();
+            let is_early =
+                has_key && (streak.is_unusual() && streak.has_lasted() || streak.is_page());
             streak.has_responses || streak.was_reliable && streak.is_long() || is_early
         })
     }
 
     /// Reports whether several clients give up on a class that has had no response for so long that
-    /// a backlog would be too long to measure. Long polls can do that by chance.
-    pub(super) fn is_unanswered(&self, class: UrlClass) -> bool {
-        self.streaks.get(&class).is_some_and(|streak| {
-            streak.updated >= streak.responded + DRAIN_MAX
-                && streak.usual.as_millis() < POLL_MILLIS_MIN.into()
-                && self.lost.len() == CLIENTS_MIN
-        })
+    /// a backlog would be too long to measure. `silence` returns that time for the whole group,
+    /// without the classes that usually take longer than its argument.
+    pub(super) fn is_unanswered(&self, silence: impl Fn(Duration) -> Duration) -> bool {
+        let mut pages = self
+            .streaks
+            .values()
+            .filter(|one| one.is_page() && one.is_long());
+        self.lost.len() == CLIENTS_MIN
+            && pages.any(|streak| {
+                // Slower requests that get responses may be polls, which need no worker.
+                let has_none = streak.updated >= streak.responded + DRAIN_MAX;
+                let usual_max = if has_none { PAGE_MAX } else { Duration::MAX };
+                streak.updated >= streak.began + DRAIN_MAX && silence(usual_max) >= DRAIN_MAX
+            })
+    }
+
+    pub(super) fn has_late_page(&self) -> bool {
+        self.streaks
+            .values()
+            .any(|one| one.was_reliable && one.is_page())
     }
 
     /// Reports whether the delay has just risen, and loses more than a few impatient clients.
@@ -396,7 +422,12 @@ impl Detector {
             } else {
                 now + LEVEL_TIME.max(2 * median)
             };
-            self.level = median;
+            // After a low block, an ordinary one would look like a rise.
+            self.level = if !has_fallen && self.has_reliable_class() {
+                median.max(self.level)
+            } else {
+                median
+            };
         }
         self.block.clear();
     }
@@ -429,6 +460,9 @@ impl Streak {
     /// Returns the time in which a block of its requests is expected. Long polls are always late,
     /// so that they would add up to a streak however rare they are.
     fn memory(&self) -> Duration {
+        if !self.has_responses && self.is_page() {
+            return DRAIN_MAX;
+        }
         if !self.was_reliable {
             return MEMORY;
         }
@@ -436,6 +470,10 @@ impl Streak {
         let gap = lasted.checked_div(self.length.saturating_sub(1) as u32);
         gap.map_or(MEMORY_MAX, |gap| BLOCK_LENGTH as u32 * gap)
             .clamp(MEMORY, MEMORY_MAX)
+    }
+
+    fn is_page(&self) -> bool {
+        self.usual < PAGE_MAX
     }
 
     fn is_long(&self) -> bool {

@@ -18,6 +18,7 @@ mod proof;
 mod state;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod window;
 
 use std::sync::Arc;
@@ -68,6 +69,8 @@ pub struct AutoLimit {
     watched: AtomicU64,
     /// Another copy: true while other nodes leave only small windows to this one.
     is_crowded: AtomicBool,
+    /// The second of the last change, if it has left a late page or an active limit; otherwise 0.
+    behind_second: AtomicU64,
     /// The abandoned requests that count against [`MEASURED_MAX`].
     measured: AtomicU32,
     /// When prompt responses last ended all evidence.
@@ -133,6 +136,7 @@ impl AutoLimit {
             limited: AtomicU64::new(0),
             watched: AtomicU64::new(0),
             is_crowded: AtomicBool::new(false),
+            behind_second: AtomicU64::new(0),
             measured: AtomicU32::new(0),
             calm_micros: AtomicU64::new(0),
             state: Mutex::default(),
@@ -260,6 +264,7 @@ impl AutoLimit {
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
         let restraint = self.queue.restraint();
+        let traffic = self.queue.traffic();
         let congestion = self.queue.congestion(now_micros);
         // Requests that wait for a cap show nothing about the windows. A flood that leaves at once
         // lets the queue run empty now and then.
@@ -268,6 +273,7 @@ impl AutoLimit {
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
+            active.note_traffic(traffic, now);
             if let Some(restraint) = restraint {
                 active.note_restraint(restraint, now);
             }
@@ -295,6 +301,13 @@ impl AutoLimit {
         let state = self.state.lock();
         let active = state.active();
         active.is_some_and(|active| active.has_backlog(backend, state.now()))
+    }
+
+    /// Reports whether a page is late or the limit is active. Evidence expires only at the next
+    /// change, which may never come, so this has its own expiry.
+    pub(super) fn may_be_behind(&self, now_micros: u64) -> bool {
+        let second = self.behind_second.load(Relaxed);
+        second > 0 && second.abs_diff(now_micros / 1_000_000) < DRAIN_MAX.as_secs()
     }
 
     #[inline]
@@ -489,6 +502,14 @@ impl AutoLimit {
         let is_crowded = state.active().is_some_and(ActiveLimit::is_crowded);
         if self.is_crowded() != is_crowded {
             self.is_crowded.store(is_crowded, Relaxed);
+        }
+        let second = if state.may_be_behind() {
+            state.now().as_secs()
+        } else {
+            0
+        };
+        if self.behind_second.load(Relaxed) != second {
+            self.behind_second.store(second, Relaxed);
         }
         if has_ended {
             self.queue.open();

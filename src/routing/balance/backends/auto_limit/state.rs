@@ -9,7 +9,7 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::ResponseWait;
-use super::active::{ActiveLimit, DRAIN_MAX};
+use super::active::ActiveLimit;
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
 use super::window::SentRequest;
@@ -124,6 +124,10 @@ impl LimitState {
         watched.fold(ClassSet::default(), ClassSet::union)
     }
 
+    pub(super) fn may_be_behind(&self) -> bool {
+        self.active.is_some() || self.detectors.values().any(Detector::has_late_page)
+    }
+
     /// Returns the evidence of a growing queue.
     pub(super) fn growing_queue(&self) -> Option<Evidence> {
         self.detectors
@@ -205,12 +209,16 @@ impl LimitState {
             }
             // One late request may be chance, unless it is very late. A class must not join just
             // because a client has left: if it is prompt, its responses would acknowledge a flood.
-            active.add_late_classes(detector.late_classes(2));
+            active.classes_mut().add_late(detector.late_classes(2));
             if sample.is_late() && sample.took > active.evidence().patience / 2 {
-                active.add_late_classes(ClassSet::default().with(sample.class));
+                active
+                    .classes_mut()
+                    .add_late(ClassSet::default().with(sample.class));
             }
             if let Some(others) = detector.classes_that_bypass(sample.class) {
-                active.note_bypassing(sample.class, others, self.now);
+                active
+                    .classes_mut()
+                    .note_bypassing(sample.class, others, self.now);
             }
             active.compare(detector.newest_late(active.evidence().class), self.now);
         }
@@ -238,8 +246,12 @@ impl LimitState {
             return;
         };
         // A backend that is silent while others respond is ejected instead.
-        let is_silent = detector.is_unanswered(evidence.class)
-            && group.history().silence(self.now.as_micros() as u64) >= DRAIN_MAX;
+        let silence = |usual_max| {
+            group
+                .history()
+                .silence(usual_max, self.now.as_micros() as u64)
+        };
+        let is_silent = detector.is_unanswered(silence);
         // A queue that was just cured, or a flood that has moved on to another backend, need not
         // be seen to grow again.
         let is_limiting = self
@@ -269,11 +281,15 @@ impl LimitState {
             before.or_else(|| group.history().usual_time(class))
         };
         let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
-        active.add_late_classes(detector.late_classes(1));
+        active.classes_mut().add_late(detector.late_classes(1));
         let is_reliable = |class: &UrlClass| group.history().is_prompt(*class);
-        let shares = group.history().usual_shares(self.now.as_micros() as u64);
         let reliable = ClassSet::ALL.iter().filter(is_reliable).collect();
-        active.set_history(reliable, shares, detector.longest_times());
+        active
+            .classes_mut()
+            .set_history(reliable, detector.longest_times());
+        let rates = group.history().usual_rates(self.now.as_micros() as u64);
+        let queue = &group.queue().waiting;
+        queue.with_demand(|table| table.set_usual_rates(rates));
         self.activate(active);
         self.log_start(group);
     }

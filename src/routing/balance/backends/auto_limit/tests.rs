@@ -3,7 +3,6 @@
 use super::detector::Detector;
 use super::peers::PeerLimits;
 use super::*;
-use crate::backends::judgement::CLASSES;
 
 const USUAL: Duration = Duration::from_millis(100);
 const FIRST: BackendSlot = BackendSlot(0);
@@ -71,7 +70,9 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         Some(found.map_or(USUAL, |(_, time)| *time))
     };
     let mut active = ActiveLimit::new(evidence, phase, backend, usual, Duration::ZERO);
-    active.add_late_classes(ClassSet::default().with(page()));
+    active
+        .classes_mut()
+        .add_late(ClassSet::default().with(page()));
     active
 }
 
@@ -155,7 +156,7 @@ fn probes_of_a_drain_are_rare_in_a_cluster_with_a_long_backlog() {
         let usual = |_| Some(USUAL);
         let mut active =
             ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
-        active.add_late_classes(ClassSet::ALL);
+        active.classes_mut().add_late(ClassSet::ALL);
         let now = Duration::from_secs(now);
         active.follow(&peers(count, now), now);
         active.send(FIRST, page(), now).unwrap();
@@ -186,7 +187,9 @@ fn first_node_of_a_drain_pauses_causes_once_another_has_joined_but_is_not_kept_b
         };
         let (usual, start) = (|_| Some(USUAL), Duration::ZERO);
         let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, start);
-        active.add_late_classes(ClassSet::default().with(page()));
+        active
+            .classes_mut()
+            .add_late(ClassSet::default().with(page()));
         let mut peers = PeerLimits::default();
         peers.note_follower(start);
         active.follow(&peers, start);
@@ -202,9 +205,11 @@ fn first_node_of_a_drain_pauses_causes_once_another_has_joined_but_is_not_kept_b
 fn class_that_has_not_met_the_delay_cannot_prove_the_limit() {
     for (longest, phase) in [(150, LimitPhase::Draining), (2000, LimitPhase::Limiting)] {
         let mut active = begin(LimitPhase::Draining, None);
-        active.add_late_classes(ClassSet::default().with(files()));
+        active
+            .classes_mut()
+            .add_late(ClassSet::default().with(files()));
         let times = [(files(), millis(longest))].into_iter();
-        active.set_history(ClassSet::ALL, [0.5; CLASSES], times);
+        active.classes_mut().set_history(ClassSet::ALL, times);
         let mut now = Duration::ZERO;
         for _ in 0..5 {
             let request = active.send(FIRST, files(), now).unwrap();
@@ -344,7 +349,7 @@ fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_ne
     let usual = |class| (class == page()).then_some(USUAL);
     let evidence = confirmed[1].unwrap();
     let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
-    active.add_late_classes(detector.late_classes(1));
+    active.classes_mut().add_late(detector.late_classes(1));
     assert_eq!(active.need(Duration::ZERO), None);
     assert!(!active.has_room(FIRST, reports(), Duration::ZERO));
     let now = drain(&mut active, USUAL);
@@ -401,7 +406,9 @@ fn request_is_overtaken_from_the_response_to_a_later_one() {
 #[test]
 fn one_slow_class_among_several_late_ones_refutes_nothing() {
     let mut active = begin(LimitPhase::Draining, None);
-    active.add_late_classes(ClassSet::default().with(UrlClass::from(2)));
+    active
+        .classes_mut()
+        .add_late(ClassSet::default().with(UrlClass::from(2)));
     let now = drain(&mut active, millis(2000));
     assert_eq!(active.conclusion(now), None);
 }

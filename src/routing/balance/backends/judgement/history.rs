@@ -7,6 +7,7 @@
 //!
 //! The tables are allocated with the first request, so idle groups and backends have none.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use super::flood::FloodDetector;
 use super::url_class::{
     CLASSES, ClassHistory, ClassSet, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
 };
+use super::usual_rate::UsualRate;
 
 /// Requests become misses once an earlier one has been without a response for this long. It is also
 /// the least time between two comparisons.
@@ -124,18 +126,16 @@ impl GroupHistory {
         classes.classify(host, path, now_micros)
     }
 
-    /// Returns the share of the recent responses that each class may have had. It errs on the high
-    /// side if there were few, or so many that not all were counted.
-    pub(crate) fn usual_shares(&self, now_micros: u64) -> [f32; CLASSES] {
-        const COUNTED_MAX: f32 = 4000.0;
-        const DOUBT: f32 = 2.0;
+    /// Returns the usual requests a second of each class; nothing in the first ten seconds or so.
+    pub(crate) fn usual_rates(&self, now_micros: u64) -> Vec<Range<f32>> {
         let now = MilliStamp::from_micros(now_micros);
-        let counts = std::array::from_fn(|index| self.class((index as u64).into()).popularity(now));
-        let all: f32 = counts.iter().sum();
-        counts.map(|count| {
-            let most = if count < COUNTED_MAX { count } else { all };
-            (most + DOUBT) / (all + DOUBT)
-        })
+        let rates = || ClassSet::ALL.iter().map(|class| &self.class(class).rate);
+        // A new class has had no requests for as long as the others have been counted.
+        let seconds = rates().map(UsualRate::seconds).fold(0.0, f32::max);
+        if seconds < 0.5 {
+            return Vec::new();
+        }
+        rates().map(|rate| rate.per_second(seconds, now)).collect()
     }
 
     /// Returns the number by which other nodes know the URLs of a class.
@@ -216,10 +216,15 @@ impl GroupHistory {
         self.0.responded.age(now)
     }
 
-    /// Returns the time since any backend has responded to a client.
-    pub(crate) fn silence(&self, now_micros: u64) -> Duration {
-        let millis = self.silence_millis(MilliStamp::from_micros(now_micros));
-        Duration::from_millis(millis.into())
+    /// Returns the time since a client has got a response, except in classes that usually take
+    /// longer than `usual_max`.
+    pub(crate) fn silence(&self, usual_max: Duration, now_micros: u64) -> Duration {
+        let now = MilliStamp::from_micros(now_micros);
+        let classes = ClassSet::ALL.iter().map(|class| self.class(class));
+        let pages =
+            classes.filter(|class| u128::from(class.usual_millis()) <= usual_max.as_millis());
+        let millis = pages.map(|class| class.response_age(now)).min();
+        Duration::from_millis(millis.unwrap_or(0).into())
     }
 
     pub(super) fn note_unanswered(&self, now: MilliStamp) {

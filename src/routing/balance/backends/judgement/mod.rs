@@ -32,6 +32,7 @@ mod tests;
 mod trust;
 mod unserved;
 mod url_class;
+mod usual_rate;
 mod waits;
 
 pub(super) use classifier::significant_segments;

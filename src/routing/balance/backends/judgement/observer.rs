@@ -133,6 +133,12 @@ impl AttemptProgress {
             history.pace.begin_wait();
             self.stage = ResponseStage::Paced;
         }
+        let is_behind = || group.auto_limit().may_be_behind(now_micros);
+        group
+            .history()
+            .class(class)
+            .rate
+            .count(is_behind, now_micros);
         let progress = history.class(class);
         self.is_sample = progress.sent(now) && group.history().class(class).begin_sample(now);
         self.is_miss = unlikely(progress.is_behind(now))

@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 use super::history::Milestone;
 use super::trust::STEP;
+use super::usual_rate::UsualRate;
 use super::waits::UsualWaits;
 use crate::backends::availability::ClientMark;
 
@@ -43,9 +44,6 @@ const PROMPT_OVERDUE_MAX: f32 = 0.25;
 /// [`MEMORY_MILLIS`], and no response weighs more than one of the first.
 const FIRST_RESPONSES: u16 = 8;
 const MEMORY_MILLIS: f32 = 30_000.0;
-
-/// A response counts for the popularity of its class for about this long.
-const POPULARITY_MILLIS: f32 = 180_000.0;
 
 /// The usual time does not rise for this long after a client has given up. Otherwise an incident
 /// that lasts would become the norm.
@@ -158,8 +156,6 @@ pub(super) struct ClassHistory {
     /// The geometric mean of the time to the head, in milliseconds; 0 before the first response.
     usual: AtomicF32,
     usual_updated: AtomicStamp,
-    /// A decaying count of its responses until then, of which it samples at most 100 a second.
-    popularity: AtomicF32,
     work: WorkAverages,
     /// Number of responses in `usual`, up to [`FIRST_RESPONSES`].
     responses: AtomicU16,
@@ -178,6 +174,7 @@ pub(super) struct ClassHistory {
     served_client: AtomicU16,
     abandoned: AtomicStamp,
     pub(super) waits: UsualWaits,
+    pub(super) rate: UsualRate,
 }
 
 /// The responses of a class that have needed a worker.
@@ -192,9 +189,9 @@ impl ClassHistory {
     /// Forgets what is normal, because other URLs have the class from now on.
     pub(super) fn start_over(&self, now: MilliStamp) {
         self.waits.start_over(now);
+        self.rate.start_over();
         for average in [
             &self.usual,
-            &self.popularity,
             &self.work.share,
             &self.work.log,
             &self.samples,
@@ -223,12 +220,6 @@ impl ClassHistory {
     /// Returns the milliseconds since the last good response.
     pub(super) fn response_age(&self, now: MilliStamp) -> u32 {
         self.usual_updated.age(now)
-    }
-
-    /// Returns about how many responses it has had in the last minutes.
-    pub(super) fn popularity(&self, now: MilliStamp) -> f32 {
-        let age = self.response_age(now) as f32;
-        self.popularity.get() * (1.0 - age / POPULARITY_MILLIS).max(0.0)
     }
 
     /// Reports whether working backends serve most requests in time, unlike long polls.
@@ -400,7 +391,6 @@ impl ClassHistory {
             .note_response(millis >= self.overdue_millis() as f32, now);
         let is_work = millis >= WORK_MILLIS_MIN as f32;
         let elapsed = self.usual_updated.age(now) as f32;
-        self.popularity.set(self.popularity(now) + 1.0);
         self.usual_updated.set(now);
         let usual = match self.usual.get() {
             0.0 => millis,

@@ -85,12 +85,10 @@ pub(crate) struct BackendPressure {
 /// What the adaptive limit must know about causes that are being held back.
 #[derive(Clone, Copy)]
 pub(crate) struct Restraint {
-    /// True if a client or URL class is holding up others, or fills the windows without a cap.
+    /// True if a client or URL class is holding up others.
     pub(crate) is_contested: bool,
     /// True if a pause has yet to take effect, because earlier requests are in flight.
     pub(crate) has_pending_pause: bool,
-    /// True if requests of a flood are waiting.
-    pub(crate) has_flood: bool,
 }
 
 #[derive(Default)]

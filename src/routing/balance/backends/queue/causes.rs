@@ -21,15 +21,13 @@
 //! | a quick, usual URL is no cause beside a heavier one | 2 of 120 hard floods relapse, not 0 |
 //! | nor is the main page | it is paused in a slowdown, which costs 10 to 35 points |
 //! | nor any unchanged URL beside a flood | a page of one second is paused, and gets 13 to 29 % |
-//! | a flooded URL is a cause in a cluster | 3 of 120 hard floods relapse; 2 points are lost |
-//! | but only if it has surged | an honest one gets 5 % for good after a slowdown |
-//! | or its few heavy clients | five clients on the main page cost 25 points |
-//! | so is the heaviest suspect in a long delay | 2 of 120 are never contained |
+//! | [`floods`] are causes, however quick | a flood of mixed requests gets slow pages paused |
+//! | a few heavy clients stand for their URL | five clients on the main page cost 25 points |
+//! | a busy client of a usual URL is no cause | a NAT router is paused for a minute in a slowdown |
 //! | a client's costliest request is chance | 3 of those relapse |
 //! | overtaken time is work | a flood can hide costly requests among cheap ones |
 //! | but not for a URL beside a larger cause | a page with a few slow requests loses 13 points |
 //! | unless others stay held up | one unlucky client hides a flood, which leaves 40 % |
-//! | a URL that is sent alone causes its delay | a page that is blamed by mistake stays paused |
 //! | [usual polls](super::usual_polls) are left out | they get no responses, and hide a flood |
 //!
 //! Rejected: comparing the requests in flight, as under a fixed limit. A queue in the backends
@@ -38,9 +36,12 @@
 //! which the nodes disagree. An unchanged URL stays spared when others are held up, because those
 //! are often its own clients.
 
+mod floods;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use self::floods::{SURGE_FACTOR, is_surging};
 use super::caps::BackendPressure;
 use super::claim::{Claim, KeyIndex};
 use super::demand::{Demand, DemandTable, FLOOD_REQUESTS_MIN, UrlDemand, WORK_MAX};
@@ -48,9 +49,6 @@ use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::ClassSet;
-
-/// To find a long delay, responses count for this long, because a node then gets few.
-const LONG_DELAY_MEMORY: Duration = Duration::from_secs(20);
 
 /// The causes are enough once they have this share of the weight.
 const ENOUGH_SHARE: f64 = 0.7;
@@ -72,13 +70,10 @@ const CAPPED_URL_MARGIN: f64 = 1.6;
 /// A client is far slower than the other users of a URL class by this factor.
 const SLOW_CLIENT_FACTOR: f64 = 1.6;
 
-/// A client may explain the surge of a URL class if it sends this share of its requests.
-const HEAVY_CLIENT_SHARE: f64 = 1.0 / 16.0;
-
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
 
-/// A flood sends this many times as much as gets through.
+/// Without usual rates, a flood is a cause that sends this many times as much as gets through.
 const FLOOD_FACTOR: f64 = 3.0;
 
 /// Once others have been held up at this many reviews more than not, requests of this many seconds
@@ -98,13 +93,25 @@ pub(super) struct CauseFinder {
     polls: UsualPolls,
     /// The latest causes.
     found: Suspects,
-    /// True if one of them may be a flood.
+    /// The latest [`floods`], and whether this overload has had any.
+    floods: Suspects,
+    has_had_flood: bool,
+    /// True if a cause cannot be ordinary traffic.
     has_harmful_cause: bool,
     /// The reviews at which others were held up, minus those at which they were not.
     held_up: u32,
     /// True if they were at the last one.
     is_held_up: bool,
     presence: CausePresence,
+}
+
+/// How the traffic of a group compares with that before its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TrafficLevel {
+    Usual,
+    Flooded(ClassSet),
+    /// The usual rates are not known well enough, or retries could explain the increase.
+    Unknown,
 }
 
 /// A client or URL class that may be a cause.
@@ -117,7 +124,8 @@ struct Suspect {
     weight: f64,
     /// The backend time that its requests need together.
     load: f64,
-    /// Its requests to one URL class.
+    /// Its heaviest URL class, and its requests to that.
+    url: KeyIndex,
     demand: Demand,
 }
 
@@ -174,15 +182,7 @@ impl CauseFinder {
         self.add_slowest(&suspects, pressure.patience, &has_cap);
         // The requests of occasional clients count for their URL classes too.
         suspects.retain(|key, one| !key.is_client() || one.requests > FLOOD_REQUESTS_MIN);
-        self.add_flooded(&suspects, pressure, &has_cap);
-        // Such a delay blurs all estimates, and few clients would be served in it anyway.
-        let delay = self.demand.delay(LONG_DELAY_MEMORY, now_micros);
-        let is_long = delay.is_some_and(|delay| 2.0 * delay > pressure.patience.as_secs_f64());
-        if pressure.is_delayed && is_long {
-            let heaviest = largest(&suspects, |one| one.weight);
-            let heaviest = heaviest.filter(|(key, _)| self.leaves_others(*key, &suspects));
-            self.found.extend(heaviest);
-        }
+        self.blame_floods(&suspects);
         self.causes()
     }
 
@@ -252,29 +252,48 @@ impl CauseFinder {
     /// Forgets the causes, but not the work of the clients and URL classes.
     pub(super) fn end_overload(&mut self) {
         self.found.clear();
+        self.floods.clear();
+        self.has_had_flood = false;
         self.held_up = 0;
         self.is_held_up = false;
         self.presence = CausePresence::default();
         self.demand.set_separate(Vec::new());
     }
 
-    /// Reports whether a request is from a cause that has no ordinary traffic, which would go on
-    /// after the overload.
-    pub(super) fn is_from_intruder(&self, claim: &Claim) -> bool {
-        self.found.iter().any(|(key, cause)| {
-            claim.has(*key)
-                && (key.is_client() || cause.kind == SuspectKind::NewUrl)
-                && self.has_many_requests(cause)
-        })
-    }
-
-    /// Reports whether a request is from a cause that sends far more than gets through.
-    pub(super) fn is_from_flood(&self, claim: &Claim) -> bool {
-        let causes = [claim.key(), claim.url()].map(|key| self.found.get(&key));
-        causes
-            .into_iter()
-            .flatten()
-            .any(|cause| cause.requests > FLOOD_FACTOR * cause.ended)
+    /// Compares the traffic with that before the limit. A single node drains without looking for
+    /// causes, so the surge of a major class counts by itself.
+    pub(super) fn traffic(&self) -> TrafficLevel {
+        let urls = self.demand.urls().map(|(url, class)| (url, class.demand()));
+        let all: f64 = urls.clone().map(|(_, own)| own.requests()).sum();
+        let mut flooded = Vec::new();
+        let mut is_usual = all > FLOOD_REQUESTS_MIN;
+        for (url, own) in urls.filter(|(_, own)| own.is_frequent()) {
+            let is_major = own.requests() > MAJOR_SHARE * all;
+            is_usual &= self.demand.surge(url, own).is_some_and(|surge| {
+                surge.end < SURGE_FACTOR || !is_major || self.demand.is_waning(own)
+            });
+            if is_major
+                && !self.demand.is_waning(own)
+                && is_surging(&self.demand, url, own, SURGE_FACTOR)
+            {
+                flooded.push(url);
+            }
+        }
+        for (key, cause) in &self.found {
+            let is_flood = self.floods.contains_key(key)
+                || self.demand.surge(cause.url, cause.demand).is_none()
+                    && cause.requests > FLOOD_FACTOR * cause.ended;
+            if is_flood && (self.presence.is_present(*key) || !cause.demand.has_stopped()) {
+                flooded.push(cause.url);
+            }
+        }
+        if !flooded.is_empty() {
+            TrafficLevel::Flooded(flooded.into_iter().filter_map(KeyIndex::class).collect())
+        } else if is_usual {
+            TrafficLevel::Usual
+        } else {
+            TrafficLevel::Unknown
+        }
     }
 
     fn has_many_requests(&self, suspect: &Suspect) -> bool {
@@ -300,6 +319,7 @@ impl CauseFinder {
         let share = class.local_share();
         self.polls
             .are_usual(url, share * rate, share * suspect.load / span)
+            && !is_surging(&self.demand, url, suspect.demand, SURGE_FACTOR)
     }
 
     /// Lets the few costly requests of a URL class count, if it `is_suspected`. Many honest classes
@@ -337,13 +357,6 @@ impl CauseFinder {
         let quickest: Vec<_> = all
             .filter(|one| one.work <= SLOW_URL_FACTOR * least)
             .collect();
-        let floods = suspects.iter().filter(|(key, one)| {
-            let is_surging = |class: &UrlDemand| class.is_surging(one.requests / requests);
-            let is_heavy_client = key.is_client() && self.has_many_requests(one);
-            one.weight > MAJOR_SHARE * heaviest
-                && (is_heavy_client || self.demand.url(*key).is_some_and(is_surging))
-        });
-        let of_floods: f64 = floods.map(|(_, one)| one.requests).sum();
         let mut explained = 0.0;
         // The share of the remaining suspects that have no cap.
         let uncapped = suspects.iter().filter(|(key, _)| !has_cap(*key));
@@ -360,14 +373,9 @@ impl CauseFinder {
             // An ordinary page is more likely a victim of the heavier one.
             let is_minor = suspect.kind == SuspectKind::UsualUrl && suspect.weight < heaviest;
             // And a cap on the main page would cost more requests than it saves.
-            let class = self.demand.url(key);
-            let is_main = class.is_some_and(|url| url.is_main(suspect.requests / requests));
+            let is_main =
+                2.0 * suspect.requests > requests && self.may_have_usual_rate(key, suspect);
             let is_victim = suspect.work < SLOW_WORK && (is_minor || is_main);
-            // However slow it is, the backends had coped with it before the flood.
-            let of_others = suspect.requests / (requests - of_floods);
-            let is_bystander = of_floods > 0.0
-                && class.is_some_and(|url| url.is_unchanged(of_others, suspect.work))
-                && !self.has_far_quicker_pages(suspect.work);
             let share_min = match suspect.kind {
                 SuspectKind::UsualUrl | SuspectKind::BusyClient => MAJOR_SHARE - margin,
                 _ => SHARE_MIN,
@@ -380,10 +388,7 @@ impl CauseFinder {
                 suspect.work > SLOW_WORK && (self.held_up >= HELD_UP_REVIEWS || has_cap(key));
             let is_hidden =
                 (is_harmful || is_next) && share > (MAJOR_SHARE - margin) * (share + uncapped);
-            if (is_needed || is_hidden)
-                && !is_bystander
-                && suspect.can_make_room_for(&quickest, has_cap(key))
-            {
+            if (is_needed || is_hidden) && suspect.can_make_room_for(&quickest, has_cap(key)) {
                 self.found.insert(key, suspect);
                 self.has_harmful_cause |= is_harmful && self.has_many_requests(&suspect);
             }
@@ -391,60 +396,26 @@ impl CauseFinder {
         }
     }
 
-    /// Adds the URL classes whose traffic has surged, if they keep the backends delayed through
-    /// many nodes, whose windows cannot shrink. Their requests need not be slow. If a few
-    /// clients explain the surge, those are the causes instead.
-    fn add_flooded(
-        &mut self,
-        suspects: &Suspects,
-        pressure: BackendPressure,
-        has_cap: impl Fn(KeyIndex) -> bool,
-    ) {
-        let requests: f64 = suspects.values().map(|one| one.requests).sum();
-        let load: f64 = suspects.values().map(|one| one.load).sum();
-        let is_delaying = pressure.is_delayed && pressure.has_small_windows;
-        for (&url, &suspect) in suspects {
-            let Some(class) = self.demand.url(url) else {
-                continue;
-            };
-            if suspect.load < MAJOR_SHARE * load || !class.is_surging(suspect.requests / requests) {
-                continue;
+    /// Makes the floods causes, even if their requests are quick, and spares the URL classes that
+    /// have not changed. However slow those are, the backends had coped with them.
+    fn blame_floods(&mut self, suspects: &Suspects) {
+        self.floods = floods::find(&self.demand, suspects, &self.floods);
+        self.has_had_flood |= !self.floods.is_empty();
+        for (&url, &class) in suspects {
+            if self.has_had_flood
+                && !class.has_slowed(&self.demand)
+                && self.may_have_usual_rate(url, class)
+            {
+                self.found.remove(&url);
             }
-            let mut causes: Vec<_> = (self.demand.users(url))
-                .filter(|(client, _)| !suspects.contains_key(client))
-                .filter(|(_, own)| own.requests() > HEAVY_CLIENT_SHARE * suspect.requests)
-                .map(|(client, own)| {
-                    let one = Suspect::new(SuspectKind::BusyClient, own, suspect.work);
-                    (client, one)
-                })
-                .collect();
-            let of_heavy: f64 = causes.iter().map(|(_, one)| one.requests).sum();
-            if class.is_surging((suspect.requests - of_heavy) / (requests - of_heavy)) {
-                causes.clear();
-                causes.extend(self.leaves_others(url, suspects).then_some((url, suspect)));
-            }
-            causes.retain(|(key, _)| is_delaying || has_cap(*key));
-            self.found.extend(causes);
         }
+        self.found.extend(&self.floods);
     }
 
-    /// Reports whether a third of the usual requests need less than a quarter of this `work`. Those
-    /// need protection from a popular slow URL, because its share shows no surge.
-    fn has_far_quicker_pages(&self, work: f64) -> bool {
-        let is_quicker = |url: &&UrlDemand| url.usual().is_some_and(|usual| 4.0 * usual < work);
-        let quicker = self.demand.urls().map(|(_, url)| url).filter(is_quicker);
-        3.0 * quicker.filter_map(UrlDemand::usual_share).sum::<f64>() > 1.0
-    }
-
-    /// Reports whether other requests would still be sent if this `key` became a cause. Otherwise
-    /// its cap would help nobody, and no response could show that a delay has ended.
-    fn leaves_others(&self, key: KeyIndex, suspects: &Suspects) -> bool {
-        let mut others = suspects.iter().filter(|(other, _)| **other != key);
-        others.any(|(other, one)| {
-            !other.is_client()
-                && !self.found.contains_key(other)
-                && one.requests > FLOOD_REQUESTS_MIN
-        })
+    /// Reports whether a suspect is a URL class whose usual rate is known, and that is not surging.
+    fn may_have_usual_rate(&self, key: KeyIndex, suspect: Suspect) -> bool {
+        self.demand.surge(key, suspect.demand).is_some()
+            && !is_surging(&self.demand, key, suspect.demand, SURGE_FACTOR)
     }
 
     /// Adds the clients that stand out in a URL class, and the class without their requests.
@@ -457,10 +428,17 @@ impl CauseFinder {
     ) {
         let mut users: Vec<_> = (self.demand.users(url))
             .filter(|(client, own)| own.requests() > REQUESTS_MIN || has_cap(*client))
-            .filter_map(|(client, own)| Some((client, own, own.weighty_work()?)))
+            .filter_map(|(client, own)| {
+                // The queue may not have let any request of a flood through yet.
+                let assumed = own.is_frequent().then(|| class.work_of(class.demand()));
+                Some((client, own, own.weighty_work().or(assumed.flatten())?))
+            })
             .collect();
         users.sort_by(|one, other| other.2.total_cmp(&one.2));
         let slow_count = count_slow(class, &users);
+        // A busy client of such a class was there before, as a NAT router would be.
+        let surge = self.demand.surge(url, class.demand());
+        let is_usual = surge.is_some_and(|surge| surge.end < SURGE_FACTOR);
         let mut rest = class.demand();
         // Caps on occasional clients hardly relieve a URL that many addresses flood.
         for (_, own, _) in users[..slow_count].iter().filter(|one| one.1.is_frequent()) {
@@ -468,7 +446,9 @@ impl CauseFinder {
         }
         for (index, (client, own, work)) in users.into_iter().enumerate() {
             let others = rest.without(own);
-            let is_busy = if others.ended() >= 0.5 {
+            let is_busy = if is_usual && !self.floods.contains_key(&client) {
+                false
+            } else if others.ended() >= 0.5 {
                 2.0 * own.requests() >= others.requests()
             } else {
                 // If its class became the cause instead, its requests would have no cap at first.
@@ -486,7 +466,7 @@ impl CauseFinder {
             } else {
                 continue;
             };
-            let suspect = Suspect::new(kind, own, work);
+            let suspect = Suspect::new(kind, url, own, work);
             let entry = suspects.entry(client);
             entry
                 .and_modify(|known| known.add(suspect))
@@ -498,7 +478,7 @@ impl CauseFinder {
                 Some(usual) if work < SLOW_URL_FACTOR * usual => SuspectKind::UsualUrl,
                 Some(_) => SuspectKind::SlowedUrl,
             };
-            suspects.insert(url, Suspect::new(kind, rest, work));
+            suspects.insert(url, Suspect::new(kind, url, rest, work));
         }
     }
 
@@ -532,7 +512,7 @@ fn count_slow(class: &UrlDemand, users: &[(KeyIndex, Demand, f64)]) -> usize {
 }
 
 impl Suspect {
-    fn new(kind: SuspectKind, demand: Demand, work: f64) -> Suspect {
+    fn new(kind: SuspectKind, url: KeyIndex, demand: Demand, work: f64) -> Suspect {
         // A busy client is blamed before its URL class.
         let is_busy = kind == SuspectKind::BusyClient;
         Suspect {
@@ -546,6 +526,7 @@ impl Suspect {
             ended: demand.ended(),
             weight: demand.weight(work),
             load: demand.load(demand.work().unwrap_or(work)),
+            url,
             demand,
         }
     }
@@ -555,11 +536,21 @@ impl Suspect {
         if other.kind == SuspectKind::SlowClient {
             self.kind = other.kind;
         }
+        if other.load > self.load {
+            self.url = other.url;
+            self.demand = other.demand;
+        }
         self.work = self.work.max(other.work);
         self.requests += other.requests;
         self.ended += other.ended;
         self.weight += other.weight;
         self.load += other.load;
+    }
+
+    /// Reports whether its requests are slow, and far slower than its URL class usually is.
+    fn has_slowed(self, demand: &DemandTable) -> bool {
+        let usual = demand.url(self.url).and_then(UrlDemand::usual);
+        self.work > SLOW_WORK.max(SLOW_URL_FACTOR * usual.unwrap_or(0.0))
     }
 
     /// Reports whether it cannot be the ordinary traffic of clients with this `patience`.

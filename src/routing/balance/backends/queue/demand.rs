@@ -11,19 +11,21 @@
 //! All times are in seconds, unless their names say otherwise.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport, OvertakenReport};
 
 use super::claim::{Claim, KeyIndex};
+use super::presence::ABSENCE;
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{GroupHistory, WORK_MILLIS_MIN};
 
 /// A request counts less by a factor of e after this time. A capped cause sends few.
 const MEMORY: f64 = 45.0;
 
-/// The same for overtaken times, while there are more than [`ENOUGH_TIMES`]. Otherwise the cheap
-/// requests of a flood would hide its costly ones for minutes after it has changed.
+/// The same for the current rate, and for overtaken times while there are more than
+/// [`ENOUGH_TIMES`]. Otherwise it would take minutes to see that a flood has ended or changed.
 const SHORT_MEMORY: f64 = 8.0;
 const ENOUGH_TIMES: f64 = 16.0;
 
@@ -46,9 +48,6 @@ const CHANCE_REQUESTS: f64 = 2.0;
 /// A client or URL class with fewer recent requests cannot have filled the backends.
 pub(super) const FLOOD_REQUESTS_MIN: f64 = 5.0;
 
-/// The requests of other nodes are known after this time.
-const REPORT_LAG: Duration = Duration::from_secs(2);
-
 /// The number of clients that are remembered. One that uses several URL classes counts for each.
 const CLIENTS_MAX: usize = 64;
 
@@ -63,8 +62,6 @@ pub(crate) struct WorkSample {
     pub(crate) overtaken: Duration,
     /// The time of its class before the limit.
     pub(crate) usual: Option<Duration>,
-    /// The share of the requests that its class had then, at most. Unknown after an upgrade.
-    pub(crate) usual_share: Option<f32>,
     /// False if weir has stopped waiting, so that the request may take longer.
     pub(crate) has_response: bool,
     /// True if it was sent while its backend had a backlog.
@@ -82,6 +79,8 @@ pub(crate) struct DemandTable {
     clients: BTreeMap<(KeyIndex, KeyIndex), PooledDemand>,
     /// The clients whose overtaken times do not count for their URL classes.
     separate: Vec<KeyIndex>,
+    /// The requests a second of each class on this node before the limit. Empty if unknown.
+    usual_rates: Vec<Range<f32>>,
     aged_micros: u64,
     /// The time that the counts cover, which is less than [`MEMORY`] at first.
     span: f64,
@@ -96,12 +95,9 @@ pub(super) struct UrlDemand {
     peak_rate: f64,
     /// Its time before the limit, on another node if this one has not learned it.
     usual: Option<f64>,
-    usual_share: Option<f64>,
     /// About the least that its latest responses took.
     latest: Option<f64>,
     responded_micros: u64,
-    /// When one of its requests has last ended on any node.
-    ended_micros: Option<u64>,
 }
 
 #[derive(Default)]
@@ -116,6 +112,11 @@ struct PooledDemand {
 pub(super) struct Demand {
     waited: f64,
     ended: f64,
+    /// The same with [`SHORT_MEMORY`].
+    waited_lately: f64,
+    ended_lately: f64,
+    /// The time since the last of them.
+    idle: f64,
     /// The sums for a weighted geometric mean of the work of those that have ended. Such a mean is
     /// hardly moved by the few that have met a sudden delay.
     work_logs: f64,
@@ -150,6 +151,28 @@ impl DemandTable {
         let all: f64 = urls.clone().map(UrlDemand::events).sum();
         let local: f64 = urls.map(|url| url.local).sum();
         (all / local.max(1.0)).max(1.0)
+    }
+
+    pub(crate) fn set_usual_rates(&mut self, rates: Vec<Range<f32>>) {
+        self.usual_rates = rates;
+    }
+
+    /// Returns how many times the usual rate of a URL class these requests are, at least and at
+    /// most. That is unknown after an upgrade.
+    pub(super) fn surge(&self, url: KeyIndex, demand: Demand) -> Option<Range<f64>> {
+        let usual = self.usual_rates.get(url.class()?.index())?;
+        let rate = if self.is_waning(demand) {
+            self.current_rate(demand)
+        } else {
+            demand.requests() / self.span
+        };
+        let local = rate / self.nodes();
+        Some(local / f64::from(usual.end)..local / f64::from(usual.start.max(f32::MIN_POSITIVE)))
+    }
+
+    /// Reports whether the rate of these requests has just fallen by half.
+    pub(super) fn is_waning(&self, demand: Demand) -> bool {
+        2.0 * self.current_rate(demand) < demand.requests() / self.span
     }
 
     /// Returns the heaviest clients of a URL class.
@@ -188,21 +211,15 @@ impl DemandTable {
             .usual
             .filter(|usual| *usual < AbandonedWork::HELD_MAX);
         let usual = usual.map(|usual| usual.as_secs_f64());
-        let was_alone = self.was_alone(claim.url(), sample.took, now_micros);
-        let delay = if was_alone {
-            0.0
-        } else {
-            // Without another response, a delay is more likely than more work.
-            self.delay(sample.took.max(DELAY_MEMORY), now_micros)
-                .unwrap_or(took - usual.unwrap_or(took))
-                .max(0.0)
-        };
+        // Without another response, a delay is more likely than more work.
+        let delay = self
+            .delay(sample.took.max(DELAY_MEMORY), now_micros)
+            .unwrap_or(took - usual.unwrap_or(took))
+            .max(0.0);
         let least = usual.unwrap_or(f64::from(WORK_MILLIS_MIN) / 1000.0);
         let mut work = (took - delay).max(least.min(took));
         let url = self.urls.entry(claim.url()).or_default();
         url.usual = usual.or(url.usual);
-        url.usual_share = sample.usual_share.map(f64::from);
-        url.ended_micros = Some(now_micros);
         if sample.has_response {
             // One prompt response shows that there is no queue, but one late one may be costly.
             url.latest = Some(took.min(took.midpoint(url.latest.unwrap_or(took))));
@@ -211,7 +228,7 @@ impl DemandTable {
             work = work.max(url.demand().work().unwrap_or(0.0));
         }
         // The delay of another backend says nothing about a backlog.
-        let doubt = if sample.was_behind_backlog && !was_alone {
+        let doubt = if sample.was_behind_backlog {
             took
         } else {
             delay
@@ -227,7 +244,7 @@ impl DemandTable {
 
     /// Returns the delay that responses have had `within` this time. Only the quickest class
     /// counts, because any other may have become slow by itself.
-    pub(super) fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
+    fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
         let is_recent = |url: &&UrlDemand| {
             Duration::from_micros(now_micros.abs_diff(url.responded_micros)) < within
         };
@@ -276,9 +293,6 @@ impl DemandTable {
                     let class = self.urls.entry(url).or_default();
                     let usual = f64::from(report.usual_micros) / 1e6;
                     class.usual = class.usual.or((usual > 0.0).then_some(usual));
-                    if report.ended > 0 {
-                        class.ended_micros = Some(now_micros);
-                    }
                     &mut class.pooled
                 }
                 Some(Some(client)) => self.clients.entry((url, client)).or_default(),
@@ -334,16 +348,8 @@ impl DemandTable {
         self.clients.len() == CLIENTS_MAX
     }
 
-    /// Reports whether all other URL classes were held back since well before a request to this
-    /// `url` was sent. Any delay that it has met is then due to its own class.
-    fn was_alone(&self, url: KeyIndex, took: Duration, now_micros: u64) -> bool {
-        let others = self.urls.iter().filter(|(other, class)| {
-            **other != url && other.class().is_some() && class.demand().is_frequent()
-        });
-        let ages =
-            others.map(|(_, class)| class.ended_micros.map_or(0, |t| t.abs_diff(now_micros)));
-        let silence = Duration::from_micros(ages.min().unwrap_or(0));
-        silence > took * 3 / 2 + REPORT_LAG
+    fn current_rate(&self, demand: Demand) -> f64 {
+        demand.waited_lately.max(demand.ended_lately) / self.span.clamp(1.0, SHORT_MEMORY)
     }
 
     fn add_local(&mut self, claim: &Claim, mut new: Demand) {
@@ -385,29 +391,6 @@ impl UrlDemand {
 
     pub(super) fn usual(&self) -> Option<f64> {
         self.usual
-    }
-
-    pub(super) fn usual_share(&self) -> Option<f64> {
-        self.usual_share
-    }
-
-    /// Reports whether it would have far more requests than usual with this `share` of them.
-    pub(super) fn is_surging(&self, share: f64) -> bool {
-        const ODDS_FACTOR: f64 = 4.0;
-        self.usual_share
-            .is_some_and(|usual| share * (1.0 - usual) > ODDS_FACTOR * usual * (1.0 - share))
-    }
-
-    /// Reports whether this `share` of the requests and their `work` are less than twice the usual.
-    pub(super) fn is_unchanged(&self, share: f64, work: f64) -> bool {
-        let usual = self.usual_share.zip(self.usual);
-        usual.is_some_and(|usual| share < 2.0 * usual.0 && work < 2.0 * usual.1)
-    }
-
-    /// Reports whether it has most of the requests with this `share`, and is known to be as popular
-    /// as usual.
-    pub(super) fn is_main(&self, share: f64) -> bool {
-        share > 0.5 && self.usual_share.is_some() && !self.is_surging(share)
     }
 
     pub(super) fn peak_rate(&self) -> f64 {
@@ -463,6 +446,17 @@ impl Demand {
     /// Under a cap nearly all requests wait, and otherwise nearly all are sent.
     pub(super) fn requests(self) -> f64 {
         self.waited.max(self.ended)
+    }
+
+    /// Returns the share of the requests that are not retries, if clients try three times for each
+    /// that is not sent.
+    pub(super) fn original_share(self) -> f64 {
+        (1.0 + 2.0 * self.ended / self.requests().max(f64::MIN_POSITIVE)) / 3.0
+    }
+
+    /// Reports whether no node has had one of these requests lately.
+    pub(super) fn has_stopped(self) -> bool {
+        self.idle > ABSENCE.as_secs_f64()
     }
 
     pub(super) fn is_frequent(self) -> bool {
@@ -521,6 +515,8 @@ impl Demand {
         Demand {
             waited: (self.waited - part.waited).max(0.0),
             ended: (self.ended - part.ended).max(0.0),
+            waited_lately: (self.waited_lately - part.waited_lately).max(0.0),
+            ended_lately: (self.ended_lately - part.ended_lately).max(0.0),
             work_logs: self.work_logs - part.work_logs,
             certainty: self.certainty - part.certainty,
             ..self
@@ -572,6 +568,9 @@ impl Demand {
     fn add(&mut self, new: Demand) {
         self.waited += new.waited;
         self.ended += new.ended;
+        self.idle = 0.0;
+        self.waited_lately += new.waited;
+        self.ended_lately += new.ended;
         self.work_logs += new.work_logs;
         self.certainty += new.certainty;
         let (times, new) = (&mut self.overtaken, new.overtaken);
@@ -584,6 +583,10 @@ impl Demand {
     fn scale(&mut self, kept: f64, kept_times: f64) {
         self.waited *= kept;
         self.ended *= kept;
+        self.idle -= MEMORY * kept.ln();
+        let kept_lately = kept.powf(MEMORY / SHORT_MEMORY);
+        self.waited_lately *= kept_lately;
+        self.ended_lately *= kept_lately;
         self.work_logs *= kept;
         self.certainty *= kept;
         let times = &mut self.overtaken;

@@ -1,7 +1,7 @@
 //! The queue of a group, in which requests and connections wait for capacity.
 
 pub(super) mod caps;
-mod causes;
+pub(crate) mod causes;
 pub mod claim;
 pub(super) mod demand;
 mod fair_order;

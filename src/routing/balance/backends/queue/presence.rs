@@ -10,11 +10,12 @@
 //! Rejected: comparing the present load with the worst. A batch sends only what its cap admits.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::claim::{Claim, KeyIndex};
 
 /// A cause has gone if it has had no request for this long.
-const ABSENCE_MICROS: u64 = 5_000_000;
+pub(super) const ABSENCE: Duration = Duration::from_secs(5);
 
 /// The causes have gone once the remaining ones account for at most this share of the worst load.
 const GONE_SHARE: f64 = 1.0 / 3.0;
@@ -64,11 +65,17 @@ impl CausePresence {
                 before.get(&key).copied().unwrap_or(0)
             };
             self.seen_micros.insert(key, seen);
-            if now_micros.abs_diff(seen) < ABSENCE_MICROS {
+            if Duration::from_micros(now_micros.abs_diff(seen)) < ABSENCE {
                 let worst = self.worst.get(&key).copied().unwrap_or(0.0);
                 present.insert(key, load.max(worst));
             }
         }
+    }
+
+    pub(super) fn is_present(&self, cause: KeyIndex) -> bool {
+        self.present
+            .as_ref()
+            .is_some_and(|present| present.contains_key(&cause))
     }
 
     /// A cause that `is_unusual` counts however small it is, because it may be a second flood.

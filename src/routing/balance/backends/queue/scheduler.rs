@@ -26,7 +26,7 @@ use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
 use super::caps::{BackendPressure, Caps, Restraint, Scarcity};
-use super::causes::CauseFinder;
+use super::causes::{CauseFinder, TrafficLevel};
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::demand::DemandTable;
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
@@ -478,15 +478,14 @@ impl<H> QueueScheduler<H> {
     }
 
     pub(crate) fn restraint(&self) -> Option<Restraint> {
-        // The windows are enough against a flood whose requests soon leave the queue.
-        let is_uncapped = !self.has_caps()
-            && fronts(&self.subqueues).any(|one| self.causes.is_from_intruder(&one.claim));
-        let is_held_back = self.has_caps() || is_uncapped;
-        (is_held_back && !self.causes.have_gone()).then(|| Restraint {
-            is_contested: is_uncapped || self.caps.is_any_contested(),
+        (self.has_caps() && !self.causes.have_gone()).then(|| Restraint {
+            is_contested: self.caps.is_any_contested(),
             has_pending_pause: self.caps.is_any_pause_pending(&self.loads),
-            has_flood: fronts(&self.subqueues).any(|one| self.causes.is_from_flood(&one.claim)),
         })
+    }
+
+    pub(crate) fn traffic(&self) -> TrafficLevel {
+        self.causes.traffic()
     }
 
     pub(crate) fn is_capped(&self, claim: &Claim) -> bool {

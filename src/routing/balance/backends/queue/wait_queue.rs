@@ -31,6 +31,7 @@ use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::limit::LimitReached;
 use crate::backends::queue::caps::{BackendPressure, Restraint, Scarcity};
+use crate::backends::queue::causes::TrafficLevel;
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
 use crate::backends::queue::demand::DemandTable;
 use crate::backends::queue::loads::KeyLoads;
@@ -171,7 +172,11 @@ impl WaitQueue {
 
     /// Returns how the causes of an overload are held back, unless they are not or have gone.
     pub(crate) fn restraint(&self) -> Option<Restraint> {
-        (self.has_caps() || !self.is_empty()).then(|| self.lock().restraint())?
+        self.has_caps().then(|| self.lock().restraint())?
+    }
+
+    pub(crate) fn traffic(&self) -> TrafficLevel {
+        self.lock().traffic()
     }
 
     /// Returns whether clients with nothing in flight are held up.

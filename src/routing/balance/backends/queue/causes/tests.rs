@@ -56,10 +56,18 @@ fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
         took: Duration::from_millis(millis + delay),
         overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
         usual: Some(Duration::from_millis(MILLIS[url as usize])),
-        usual_share: Some(if url == OTHER_FILES { 0.1 } else { 0.5 }),
         has_response: true,
         was_behind_backlog: false,
     }
+}
+
+/// Returns a finder that knows the usual requests a second of each URL.
+fn with_rates(rates: [f32; 5]) -> CauseFinder {
+    let mut causes = CauseFinder::default();
+    causes
+        .demand
+        .set_usual_rates(rates.map(|rate| rate..rate + 0.1).into());
+    causes
 }
 
 /// Returns the causes after 20 seconds of a site with `more` traffic, in which every request
@@ -170,11 +178,6 @@ fn slow_url_is_found_beside_a_capped_flood_once_others_stay_held_up() {
     let client = claim(7, PAGES).key();
     let mut causes = CauseFinder::default();
     let mut found = find(&mut causes, &[flood, usual(SEARCH, 1)], 0);
-    let was_rarer = WorkSample {
-        usual_share: Some(0.02),
-        ..sample(SEARCH, 1000, 0)
-    };
-    causes.demand.record(&claim(8, SEARCH), was_rarer, END);
     for _ in 0..HELD_UP_REVIEWS {
         assert_eq!(found, [client]);
         causes.review(true, BackendPressure::default());
@@ -247,22 +250,14 @@ fn few_costly_requests_count_for_a_url_while_others_are_late_and_no_flood_is_lar
 
 #[test]
 fn slow_page_that_has_not_changed_is_no_cause_beside_a_flood() {
-    for (flood, quick_share, is_cause) in [(0, 0.05, true), (300, 0.05, false), (300, 0.5, true)] {
-        let mut causes = CauseFinder::default();
+    for (flood, before, is_cause) in [(0, 8.0, true), (300, 8.0, false), (300, 2.0, true)] {
+        let mut causes = with_rates([10.0, 5.0, before, 0.0, 0.0]);
         let quick = Traffic {
             millis: 100,
             ..usual(OTHER_FILES, flood)
         };
-        find(&mut causes, &[usual(SEARCH, 8), quick], 0);
-        for url in [FILES, PAGES] {
-            let sample = WorkSample {
-                usual_share: Some(quick_share),
-                ..sample(url, MILLIS[url as usize], 0)
-            };
-            causes.demand.record(&claim(8, url), sample, END);
-        }
-        let found = causes.find(ClassSet::default(), PRESSURE, |_| true, END);
-        assert_eq!(found.contains(&url(SEARCH)), is_cause, "{flood} a second");
+        let found = find(&mut causes, &[usual(SEARCH, 8), quick], 0);
+        assert_eq!(found.contains(&url(SEARCH)), is_cause, "{flood}, {before}");
     }
 }
 
@@ -276,25 +271,6 @@ fn flood_that_leaves_at_once_does_not_make_the_pages_look_harmful() {
     find(&mut causes, &[usual(SEARCH, 20)], 0);
     let found = causes.find(ClassSet::default(), impatient, |_| false, END);
     assert_eq!(found, [url(SEARCH)]);
-}
-
-#[test]
-fn url_that_is_delayed_while_no_other_is_sent_is_charged_with_the_delay() {
-    for (other_requests, is_charged) in [(0, true), (1, false)] {
-        let mut causes = CauseFinder::default();
-        find(&mut causes, &[], 0);
-        let mut now = END;
-        for second in 0..60 {
-            now += 1_000_000;
-            let pages = std::iter::repeat_n(PAGES, other_requests);
-            for (client, url) in (100 + 20 * second..).zip(pages.chain([FILES; 10])) {
-                let sample = sample(url, MILLIS[url as usize], 3000);
-                causes.demand.record(&claim(client, url), sample, now);
-            }
-        }
-        let work = causes.demand.url(url(FILES)).unwrap().demand().work();
-        assert_eq!(work.unwrap() > 1.0, is_charged, "{work:?}");
-    }
 }
 
 #[test]
@@ -318,56 +294,37 @@ fn occasional_slow_clients_do_not_excuse_their_url() {
 
 #[test]
 fn url_with_most_requests_is_not_taken_for_the_main_page_after_an_upgrade() {
-    for (usual_share, is_cause) in [(Some(0.9), false), (None, true)] {
-        let mut causes = CauseFinder::default();
-        find(&mut causes, &[usual(PAGES, 100)], 0);
-        let sample = WorkSample {
-            usual_share,
-            ..sample(PAGES, 200, 0)
-        };
-        causes.demand.record(&claim(7, PAGES), sample, END);
-        let found = causes.find(ClassSet::default(), PRESSURE, |_| false, END);
+    for (mut causes, is_cause) in [
+        (with_rates([10.0, 105.0, 0.0, 0.0, 0.0]), false),
+        (CauseFinder::default(), true),
+    ] {
+        let found = find(&mut causes, &[usual(PAGES, 100)], 0);
         assert_eq!(found.contains(&url(PAGES)), is_cause);
     }
 }
 
 #[test]
-fn quick_url_is_a_cause_if_it_has_surged_and_delays_many_nodes() {
-    let crowded = BackendPressure {
-        is_delayed: true,
-        has_small_windows: true,
-        ..PRESSURE
-    };
-    for (flooded, count, pressure, has_cap, is_cause) in [
-        (OTHER_FILES, 200, crowded, false, true),
-        (OTHER_FILES, 200, PRESSURE, false, false),
-        (OTHER_FILES, 200, PRESSURE, true, true),
-        // It always has half of the requests.
-        (FILES, 5, crowded, true, false),
-    ] {
-        let mut causes = CauseFinder::default();
-        find(&mut causes, &[usual(flooded, count)], 0);
-        let found = causes.find(ClassSet::default(), pressure, |_| has_cap, END);
-        assert_eq!(found.contains(&url(flooded)), is_cause, "{count} more");
+fn quick_url_is_a_flood_only_if_it_has_surged() {
+    let flooded = TrafficLevel::Flooded(ClassSet::default().with(OTHER_FILES.into()));
+    for (before, traffic) in [(20.0, flooded), (200.0, TrafficLevel::Usual)] {
+        for delay in [0, 3000] {
+            let mut causes = with_rates([10.0, 5.0, 0.0, 0.0, before]);
+            let found = find(&mut causes, &[usual(OTHER_FILES, 200)], delay);
+            assert_eq!(found.contains(&url(OTHER_FILES)), traffic == flooded);
+            assert_eq!(causes.traffic(), traffic, "{before} a second, {delay} ms");
+        }
     }
 }
 
 #[test]
-fn heaviest_url_is_a_cause_only_during_a_long_delay_among_other_nodes() {
-    for (delay, is_delayed, is_cause) in [
-        (3000, true, true),
-        (3000, false, false),
-        (1000, true, false),
-    ] {
-        let mut causes = CauseFinder::default();
-        find(&mut causes, &[usual(OTHER_FILES, 2000)], delay);
-        let pressure = BackendPressure {
-            is_delayed,
-            ..PRESSURE
-        };
-        let found = causes.find(ClassSet::default(), pressure, |_| false, END);
-        assert_eq!(found.contains(&url(OTHER_FILES)), is_cause, "{delay} ms");
-        assert!(!found.contains(&url(FILES)));
+fn busy_client_is_no_cause_if_its_url_has_the_usual_rate() {
+    let busy = Traffic {
+        client: Some(7),
+        ..usual(PAGES, 50)
+    };
+    for (before, is_cause) in [(5.0, true), (55.0, false)] {
+        let found = find(&mut with_rates([10.0, before, 0.0, 0.0, 0.0]), &[busy], 0);
+        assert_eq!(found.contains(&claim(7, PAGES).key()), is_cause, "{before}");
     }
 }
 

@@ -1,0 +1,137 @@
+//! How many requests a URL class usually gets. That tells a flood from slower backends.
+//!
+//! A flood may go on for many seconds before any response is late. So a request counts as usual
+//! only after a lag, and none counts while the backends may be behind.
+//!
+//! Rejected: counting responses, which misses URLs whose clients always leave; and sampling at
+//! fixed intervals, which misses the bursts of browsers. Both would later look like floods.
+
+use std::ops::Range;
+
+use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
+
+/// A request begins to count after about this many seconds, and then counts for about as long.
+const LAG: f32 = 90.0;
+
+/// About this many requests a second are sampled, which bounds the writes that workers share.
+const SAMPLE_RATE: f32 = 30.0;
+
+#[derive(Default)]
+pub(super) struct UsualRate {
+    requests: LaggedSum,
+    /// The time that they cover.
+    seconds: LaggedSum,
+    updated: AtomicStamp,
+}
+
+/// A sum that passes through two exponential filters.
+#[derive(Default)]
+struct LaggedSum {
+    recent: AtomicF32,
+    usual: AtomicF32,
+}
+
+impl UsualRate {
+    /// Counts a request, and the time since the last one, unless the group `is_behind`.
+    #[inline]
+    pub(super) fn count(&self, is_behind: impl FnOnce() -> bool, now_micros: u64) {
+        let weight = (self.requests.recent.get() * (1.0 / LAG / SAMPLE_RATE)).max(1.0);
+        // Fibonacci hashing makes the time random enough.
+        let random = (now_micros.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
+        if random as f32 * weight <= u32::MAX as f32 {
+            self.add_sample(weight, is_behind(), MilliStamp::from_micros(now_micros));
+        }
+    }
+
+    /// Returns the time that the count covers.
+    pub(super) fn seconds(&self) -> f32 {
+        self.seconds.usual.get()
+    }
+
+    /// Returns the requests a second over these `seconds`. Few requests give a wide range.
+    pub(super) fn per_second(&self, seconds: f32, now: MilliStamp) -> Range<f32> {
+        // The square root of a Poisson count has this standard deviation.
+        const DEVIATION: f32 = 0.5;
+        let root = self.requests.usual_after(self.idle_seconds(now)).sqrt();
+        let least = (root - DEVIATION).max(0.0);
+        least.powi(2) / seconds..(root + DEVIATION).powi(2) / seconds
+    }
+
+    pub(super) fn start_over(&self) {
+        self.requests.recent.set(0.0);
+        self.requests.usual.set(0.0);
+    }
+
+    #[cold]
+    fn add_sample(&self, weight: f32, is_behind: bool, now: MilliStamp) {
+        let idle = self.idle_seconds(now);
+        self.updated.renew(now, 1);
+        if !is_behind {
+            self.requests.add(weight, idle);
+            self.seconds.add(idle.min(LAG), idle);
+        }
+    }
+
+    fn idle_seconds(&self, now: MilliStamp) -> f32 {
+        match self.updated.get() {
+            MilliStamp::NEVER => 0.0,
+            updated => updated.age(now) as f32 / 1000.0,
+        }
+    }
+}
+
+impl LaggedSum {
+    /// Lets these `seconds` pass, and then adds an `amount`.
+    fn add(&self, amount: f32, seconds: f32) {
+        self.usual.set(self.usual_after(seconds));
+        self.recent
+            .set(self.recent.get() * (-seconds / LAG).exp() + amount);
+    }
+
+    fn usual_after(&self, seconds: f32) -> f32 {
+        let lags = seconds / LAG;
+        (self.usual.get() + self.recent.get() * lags) * (-lags).exp()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Sends a `burst` of requests at this `interval` for the `period`, and returns the usual rate.
+    fn send(
+        rate: &UsualRate,
+        burst: u32,
+        interval: usize,
+        period: Range<u64>,
+        is_behind: bool,
+    ) -> f32 {
+        for micros in (period.start * 1_000_000..period.end * 1_000_000).step_by(interval) {
+            (0..burst).for_each(|_| rate.count(|| is_behind, micros));
+        }
+        rate.per_second(
+            rate.seconds(),
+            MilliStamp::from_micros(period.end * 1_000_000),
+        )
+        .end
+    }
+
+    #[test]
+    fn low_high_and_bursty_rates_are_measured() {
+        for (burst, interval, expected) in
+            [(1, 500_000, 2.0), (20, 200_000, 100.0), (3, 1000, 3000.0)]
+        {
+            let usual = send(&UsualRate::default(), burst, interval, 1..200, false);
+            assert!((0.85..1.2).contains(&(usual / expected)), "{usual}");
+        }
+    }
+
+    #[test]
+    fn flood_does_not_become_usual() {
+        let rate = UsualRate::default();
+        send(&rate, 1, 100_000, 1..300, false);
+        send(&rate, 10, 100_000, 300..315, false);
+        let usual = send(&rate, 10, 100_000, 315..600, true);
+        assert!((10.0..13.0).contains(&usual), "{usual}");
+    }
+}

@@ -1,0 +1,116 @@
+//! Finds the clients and URL classes that send more than they did before the overload.
+//!
+//! A queue blurs all response times, and a flood can choose its own. But the number of requests is
+//! exact, and slower backends do not change it.
+
+use super::{FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, Suspect, SuspectKind, Suspects};
+use crate::backends::queue::claim::KeyIndex;
+use crate::backends::queue::demand::{Demand, DemandTable};
+
+/// A flood begins at this many times the usual rate, and ends at the second factor.
+pub(super) const SURGE_FACTOR: f64 = 1.6;
+const SURGE_END_FACTOR: f64 = 1.1;
+
+/// A client needs no surge if its requests take this many times as long as those of other users.
+const COSTLY_FACTOR: f64 = 3.0;
+
+/// A client may explain the surge of a URL class if it sends this share of its requests.
+const HEAVY_CLIENT_SHARE: f64 = 1.0 / 16.0;
+
+/// Returns the floods among the `suspects`, given the `previous` ones.
+pub(super) fn find(demand: &DemandTable, suspects: &Suspects, previous: &Suspects) -> Suspects {
+    let requests: f64 = suspects.values().map(|one| one.requests).sum();
+    let load: f64 = suspects.values().map(|one| one.load).sum();
+    let mut floods = Suspects::new();
+    for (&key, &suspect) in suspects {
+        let was_flood = previous.contains_key(&key);
+        let share_min = MAJOR_SHARE - if was_flood { HYSTERESIS } else { 0.0 };
+        let factor = if was_flood {
+            SURGE_END_FACTOR
+        } else {
+            SURGE_FACTOR
+        };
+        // Many cheap requests can hide the load of costly ones.
+        let is_heavy = suspect.load > share_min * load || 2.0 * suspect.requests > requests;
+        if !is_heavy || suspect.requests <= FLOOD_REQUESTS_MIN {
+            continue;
+        }
+        if was_flood && may_have_changed(demand, key, suspect) {
+            floods.insert(key, suspect);
+        } else if key.is_client() {
+            if is_flooding_client(demand, suspect, suspects, factor) {
+                floods.insert(key, suspect);
+            }
+        } else if is_surging(demand, key, suspect.demand, factor) {
+            if let Some(clients) = heavy_clients(demand, suspect, suspects) {
+                floods.extend(clients);
+            } else if stands_out(demand, suspect, suspects) {
+                floods.insert(key, suspect);
+            }
+        }
+    }
+    floods
+}
+
+/// Reports whether these requests exceed the usual ones of a class by a `factor`, even without
+/// their retries. Otherwise a cap would cause the surge that justifies it.
+pub(super) fn is_surging(table: &DemandTable, url: KeyIndex, demand: Demand, factor: f64) -> bool {
+    let surge = table.surge(url, demand);
+    surge.is_some_and(|surge| surge.start * demand.original_share() > factor)
+}
+
+/// Reports whether a flood has just become smaller, but may go on with costlier requests.
+fn may_have_changed(demand: &DemandTable, key: KeyIndex, flood: Suspect) -> bool {
+    let surge = demand.surge(key, flood.demand);
+    let is_above_usual = surge.is_some_and(|surge| surge.start > SURGE_END_FACTOR);
+    let is_waning = demand.is_waning(flood.demand);
+    is_waning && key.is_client() || is_above_usual && (is_waning || flood.has_slowed(demand))
+}
+
+/// Reports whether a `class` has grown twice as much as another. If a crowd fills all URLs, a cap
+/// on a quick one would help nobody.
+fn stands_out(demand: &DemandTable, class: Suspect, suspects: &Suspects) -> bool {
+    let surge = |key, one: &Suspect| Some(demand.surge(key, one.demand)?.start);
+    let own = surge(class.url, &class).unwrap_or(0.0);
+    let frequent = suspects.iter().filter(|(_, one)| one.demand.is_frequent());
+    frequent
+        .filter_map(|(key, one)| surge(*key, one))
+        .any(|other| own > 2.0 * other)
+}
+
+fn is_flooding_client(
+    demand: &DemandTable,
+    client: Suspect,
+    suspects: &Suspects,
+    factor: f64,
+) -> bool {
+    // If it is the only client, it is a proxy.
+    let has_others = suspects
+        .iter()
+        .any(|(key, one)| !key.is_client() && one.requests > FLOOD_REQUESTS_MIN);
+    let is_costly = client.kind == SuspectKind::SlowClient
+        && suspects
+            .get(&client.url)
+            .is_none_or(|others| client.work > COSTLY_FACTOR * others.work);
+    let class = demand.url(client.url);
+    let surge = class.and_then(|class| demand.surge(client.url, class.demand()));
+    has_others && (is_costly || surge.is_some_and(|surge| surge.start > factor))
+}
+
+/// Returns the few clients that explain the surge of a `class`, if it has other users too.
+fn heavy_clients(demand: &DemandTable, class: Suspect, suspects: &Suspects) -> Option<Suspects> {
+    let mut rest = class.demand;
+    let mut clients = Suspects::new();
+    for (client, own) in demand.users(class.url) {
+        if !suspects.contains_key(&client) && own.requests() > HEAVY_CLIENT_SHARE * class.requests {
+            rest = rest.without(own);
+            clients.insert(
+                client,
+                Suspect::new(SuspectKind::BusyClient, class.url, own, class.work),
+            );
+        }
+    }
+    let is_explained = 2.0 * rest.requests() < class.requests
+        && !is_surging(demand, class.url, rest, SURGE_FACTOR);
+    (is_explained && rest.is_frequent()).then_some(clients)
+}

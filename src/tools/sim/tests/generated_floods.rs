@@ -1,0 +1,167 @@
+//! "One client cannot take a group" under the adaptive limit, on generated sites and floods.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use super::*;
+use crate::rng::{Purpose, Rng};
+
+/// The times of a run, in seconds.
+const ONSET: usize = 90;
+const FLOOD_END: usize = 390;
+const END: usize = 480;
+
+/// The guarantee, in seconds.
+const OUTAGE_MAX: usize = 20;
+
+/// The others are judged in periods of this many seconds.
+const PERIOD: usize = 5;
+
+struct Choices(Rng);
+
+impl Choices {
+    fn one_of<T: Copy>(&mut self, values: &[T]) -> T {
+        values[self.0.below(values.len())]
+    }
+}
+
+fn work(seconds: f64, sigma: f64) -> String {
+    let millis = (seconds * 1e3).round();
+    format!("work = {{ distribution = 'lognormal', mean = '{millis}ms', sigma = {sigma} }}")
+}
+
+/// Returns a site that needs up to half of its workers, and a flood that needs more than all.
+fn draw_scenario(seed: u64) -> (String, &'static str) {
+    let mut choices = Choices(Rng::new(!seed, Purpose::Kinds));
+    let nodes = choices.one_of(&[1, 1, 3, 5, 10]);
+    let backends = choices.one_of(&[1, 2, 3]);
+    let capacity = choices.one_of(&[4, 8, 16]);
+    let workers = f64::from(backends * capacity);
+    let page: f64 = choices.one_of(&[0.08, 0.2, 0.4, 1.0, 2.0]);
+    let sigma = choices.one_of(&[0.3, 0.3, 0.6]);
+    let patience = (page * choices.one_of(&[5.0, 10.0])).max(2.0);
+    let urls = choices.one_of(&[1, 2, 3]);
+    let rate = (workers * choices.one_of(&[0.25, 0.5]) / page).min(30.0) / f64::from(urls);
+    let mut kinds = String::new();
+    for url in 1..urls {
+        let work = work(page * choices.one_of(&[0.2, 1.0]), sigma);
+        _ = writeln!(
+            kinds,
+            "{{ name = 'page {url}', url = {url}, rate = {rate:.2}, {work} }},"
+        );
+    }
+    if choices.one_of(&[true, false, false, false]) {
+        kinds += "{ name = 'polls', url = 7, rate = 2, poll = '20s', patience = '1m', \
+                  measured = false },\n";
+    }
+    kinds += &draw_flood(&mut choices, workers, page);
+    let text = format!(
+        "warmup = '0s'\nduration = '{END}s'\nnodes.count = {nodes}\n{}\n\
+         backends = [{{ count = {backends}, capacity = {capacity}, discipline = 'queue' }}]\n\
+         traffic = {{ rate = {rate:.2}, patience = '{patience}s', kind = [\n{kinds}] }}\n\
+         group.requests_max = 'auto'\n",
+        work(page, sigma),
+    );
+    (
+        text,
+        choices.one_of(&["adaptive", "adaptive", "round_robin", "maglev"]),
+    )
+}
+
+/// Returns a flood from one client, or of one URL. Its requests may be of two costs.
+fn draw_flood(choices: &mut Choices, workers: f64, page: f64) -> String {
+    let source = choices.one_of(&[
+        "url = 0, proxied = true",
+        "url = 5, proxied = true",
+        "url = 5, keys = 200",
+    ]);
+    let patience = choices.one_of(&["300ms", "3s", "30s"]);
+    let load = workers * choices.one_of(&[1.2, 2.0]);
+    let ordinary = page.max(0.2);
+    let costly = choices.one_of(&[1.0, 2.0, 4.0f64]).max(2.0 * page);
+    let part = |name: &str, rate: f64, cost: f64, from: usize, until: usize| {
+        format!(
+            "{{ name = '{name}', {source}, rate = {rate:.2}, patience = '{patience}', \
+             at = '{from}s', lasts = '{}s', measured = false, {} }},\n",
+            until - from,
+            work(cost, 0.3),
+        )
+    };
+    let all_costly = part("costly", load / costly, costly, ONSET, FLOOD_END);
+    let middle = ONSET.midpoint(FLOOD_END);
+    match choices.one_of(&[0, 1, 2, 3]) {
+        0 => part("ordinary", load / ordinary, ordinary, ONSET, FLOOD_END),
+        1 => all_costly,
+        2 => all_costly + &part("cheap", 20.0, 0.03, ONSET, FLOOD_END),
+        _ => {
+            part("ordinary", load / ordinary, ordinary, ONSET, middle)
+                + &part("costly", load / costly, costly, middle, FLOOD_END)
+        }
+    }
+}
+
+/// Returns the most seconds for which the pages got under half, after their first recovery. Before
+/// that, the backends work off what they got without a limit.
+fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize> {
+    let (result, requests) = seen(scenario, &weir(scenario, policy), seed);
+    let mut held = requests
+        .iter()
+        .filter(|one| one.waited > 0.05 || one.backend.is_none());
+    let start = held.find(|one| one.arrived > ONSET as f64)?.arrived as usize / PERIOD;
+    // The served requests of each period, minus the lost ones.
+    let mut balances = BTreeMap::<usize, i32>::new();
+    for request in &requests {
+        if request.kind == 0 || result.kinds[request.kind].name.starts_with("page") {
+            let balance = balances
+                .entry(request.arrived as usize / PERIOD)
+                .or_default();
+            *balance += if request.failed.is_none() { 1 } else { -1 };
+        }
+    }
+    let periods = balances.range(start + 1..);
+    let served: Vec<_> = periods.map(|(_, balance)| *balance >= 0).collect();
+    let recovery = served.windows(2).position(|pair| pair == [true, true])?;
+    let outages = served[recovery..].split(|is_served| *is_served);
+    outages.map(|periods| periods.len() * PERIOD).max()
+}
+
+/// Runs seeds that have failed before, or else `WEIR_SEEDS` of them from `WEIR_SEED`.
+#[test]
+#[ignore = "takes a while"]
+fn generated_floods_do_not_crowd_out_the_pages_again() {
+    let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
+    let seeds = match number("WEIR_SEED") {
+        Some(first) => (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect(),
+        None => vec![25, 27, 187, 251, 269, 402, 527, 579, 600, 664],
+    };
+    let mut report = String::new();
+    for seed in seeds {
+        let (text, policy) = draw_scenario(seed);
+        let outage = longest_outage(&load(&text), policy, seed);
+        if outage.is_none_or(|seconds| seconds > OUTAGE_MAX) {
+            _ = write!(report, "\nWEIR_SEED={seed}, {policy}: {outage:?}\n{text}");
+        }
+    }
+    assert!(report.is_empty(), "{report}");
+}
+
+/// The nodes took the delay for each other's queue, and served under half for minutes.
+#[test]
+#[ignore = "takes a while"]
+fn limit_ends_if_the_traffic_is_usual_and_the_backends_stay_slower() {
+    let scenario = load(&format!(
+        "warmup = '240s'\nduration = '60s'\nnodes.count = 5\n{}\n\
+         backends = [{{ capacity = 200, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 12, patience = '6s', kind = [\n\
+         {{ name = 'nat', url = 0, proxied = true, rate = 6 }},\n\
+         {{ name = 'burst', url = 5, keys = 1, rate = 150, at = '90s', lasts = '30s', {} }}] }}\n\
+         failure = [{{ kind = 'delay', by = '3600ms', ramp = '20s', at = '100s' }}]\n\
+         group.requests_max = 'auto'",
+        work(1.0, 0.3),
+        work(2.0, 0.3),
+    ));
+    for seed in 1..=3 {
+        let end = run(&scenario, &weir(&scenario, "adaptive"), seed).limited_until;
+        assert!(end.is_some_and(|end| end < 240.0), "seed {seed}: {end:?}");
+    }
+}
