@@ -17,7 +17,7 @@ use super::detector::Evidence;
 use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
 use super::proof::{Proof, VERDICT_LENGTH};
 use super::state::Conclusion;
-use super::traffic::RecentTraffic;
+use super::traffic::TrafficTimes;
 use super::window::{PendingRequest, SentRequest, Window};
 use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 use crate::backends::queue::caps::{BackendPressure, Restraint};
@@ -70,7 +70,7 @@ pub(super) struct ActiveLimit {
     /// The number of the newest request.
     newest: u64,
     proof: Proof,
-    traffic: RecentTraffic,
+    traffic: TrafficTimes,
     /// The number of other nodes that need the limit too. A request can meet their queue.
     peers: u32,
 }
@@ -104,7 +104,7 @@ impl ActiveLimit {
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
             proof: Proof::default(),
-            traffic: RecentTraffic::new(now),
+            traffic: TrafficTimes::new(now),
             peers: 0,
         };
         active.classes.set_bypassing(evidence.bypassing, now);
@@ -449,7 +449,6 @@ impl ActiveLimit {
 
     /// Records that a request waits for the limit, and whether the queue is full or never empties.
     pub(super) fn note_waiting(&mut self, is_congested: bool, now: Duration) {
-        self.traffic.note_wait(now);
         if is_congested {
             self.congested = now;
         }
@@ -471,12 +470,13 @@ impl ActiveLimit {
         }
     }
 
-    /// Records how the traffic compares with that before the limit.
-    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, now: Duration) {
+    /// Records how the traffic compares with that before the limit, and whether the queue has not
+    /// been empty for half a second.
+    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, has_queue: bool, now: Duration) {
         if self.phase == LimitPhase::Testing {
             return;
         }
-        self.traffic.record(traffic, now);
+        self.traffic.record(traffic, has_queue, now);
         let TrafficLevel::Flooded(classes) = traffic else {
             return;
         };

@@ -8,19 +8,19 @@ use std::time::Duration;
 use super::active::{DRAIN_MAX, IDLE_MAX};
 use crate::backends::queue::causes::TrafficLevel;
 
-pub(super) struct RecentTraffic {
+pub(super) struct TrafficTimes {
     /// Until when the latest flood counts.
     flood_end: Duration,
     /// When the traffic was last recorded, and when it last differed from the usual.
     recorded: Duration,
     unusual: Duration,
-    /// When a request last waited.
+    /// When requests last waited more than briefly.
     waited: Duration,
 }
 
-impl RecentTraffic {
-    pub(super) fn new(now: Duration) -> RecentTraffic {
-        RecentTraffic {
+impl TrafficTimes {
+    pub(super) fn new(now: Duration) -> TrafficTimes {
+        TrafficTimes {
             flood_end: Duration::ZERO,
             recorded: now,
             unusual: now,
@@ -28,18 +28,17 @@ impl RecentTraffic {
         }
     }
 
-    pub(super) fn record(&mut self, level: TrafficLevel, now: Duration) {
+    pub(super) fn record(&mut self, level: TrafficLevel, has_queue: bool, now: Duration) {
         self.recorded = now;
+        if has_queue {
+            self.waited = now;
+        }
         if level != TrafficLevel::Usual {
             self.unusual = now;
         }
         if matches!(level, TrafficLevel::Flooded(_)) {
             self.flood_end = now + IDLE_MAX;
         }
-    }
-
-    pub(super) fn note_wait(&mut self, now: Duration) {
-        self.waited = now;
     }
 
     pub(super) fn is_flooded(&self, now: Duration) -> bool {

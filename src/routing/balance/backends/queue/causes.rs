@@ -21,9 +21,10 @@
 //! | a quick, usual URL is no cause beside a heavier one | 2 of 120 hard floods relapse, not 0 |
 //! | nor is the main page | it is paused in a slowdown, which costs 10 to 35 points |
 //! | nor any unchanged URL beside a flood | a page of one second is paused, and gets 13 to 29 % |
-//! | [`floods`] are causes, however quick | a flood of mixed requests gets slow pages paused |
+//! | [`floods`] are causes | a flood of mixed requests gets slow pages paused |
 //! | a few heavy clients stand for their URL | five clients on the main page cost 25 points |
 //! | a busy client of a usual URL is no cause | a NAT router is paused for a minute in a slowdown |
+//! | without a flood, a long delay is put down to the heaviest | a retry storm leaves 3 % |
 //! | a client's costliest request is chance | 3 of those relapse |
 //! | overtaken time is work | a flood can hide costly requests among cheap ones |
 //! | but not for a URL beside a larger cause | a page with a few slow requests loses 13 points |
@@ -41,7 +42,7 @@ mod floods;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use self::floods::{SURGE_FACTOR, is_surging};
+use self::floods::{SURGE_FACTOR, is_surging, surge_factor};
 use super::caps::BackendPressure;
 use super::claim::{Claim, KeyIndex};
 use super::demand::{Demand, DemandTable, FLOOD_REQUESTS_MIN, UrlDemand, WORK_MAX};
@@ -49,6 +50,9 @@ use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::ClassSet;
+
+/// To find a long delay, responses count for this long, because a node then gets few.
+const LONG_DELAY_MEMORY: Duration = Duration::from_secs(20);
 
 /// The causes are enough once they have this share of the weight.
 const ENOUGH_SHARE: f64 = 0.7;
@@ -73,7 +77,7 @@ const SLOW_CLIENT_FACTOR: f64 = 1.6;
 /// A client with fewer recent requests is not judged separately. One slow request may be chance.
 const REQUESTS_MIN: f64 = 1.3;
 
-/// Without usual rates, a flood is a cause that sends this many times as much as gets through.
+/// Without a surge, a flood is a cause that sends this many times as much as gets through.
 const FLOOD_FACTOR: f64 = 3.0;
 
 /// Once others have been held up at this many reviews more than not, requests of this many seconds
@@ -182,7 +186,17 @@ impl CauseFinder {
         self.add_slowest(&suspects, pressure.patience, &has_cap);
         // The requests of occasional clients count for their URL classes too.
         suspects.retain(|key, one| !key.is_client() || one.requests > FLOOD_REQUESTS_MIN);
-        self.blame_floods(&suspects);
+        let is_delaying = pressure.is_delayed && pressure.has_small_windows;
+        self.blame_floods(&suspects, |key| is_delaying || has_cap(key));
+        // Such a delay blurs all estimates, and few clients would be served in it anyway.
+        let delay = self.demand.delay(LONG_DELAY_MEMORY, now_micros);
+        let is_long = delay.is_some_and(|delay| 2.0 * delay > pressure.patience.as_secs_f64());
+        let has_flood = self.floods.values().any(|one| !one.demand.has_stopped());
+        if pressure.is_delayed && is_long && !has_flood {
+            let heaviest = largest(&suspects, |one| one.weight);
+            let heaviest = heaviest.filter(|(key, _)| self.leaves_others(*key, &suspects));
+            self.found.extend(heaviest);
+        }
         self.causes()
     }
 
@@ -280,9 +294,11 @@ impl CauseFinder {
             }
         }
         for (key, cause) in &self.found {
+            // No surge shows a URL that has turned costly, or one whose usual rate is unknown.
+            let is_unusual = cause.has_slowed(&self.demand)
+                || self.demand.surge(cause.url, cause.demand).is_none();
             let is_flood = self.floods.contains_key(key)
-                || self.demand.surge(cause.url, cause.demand).is_none()
-                    && cause.requests > FLOOD_FACTOR * cause.ended;
+                || is_unusual && cause.requests > FLOOD_FACTOR * cause.ended;
             if is_flood && (self.presence.is_present(*key) || !cause.demand.has_stopped()) {
                 flooded.push(cause.url);
             }
@@ -396,9 +412,9 @@ impl CauseFinder {
         }
     }
 
-    /// Makes the floods causes, even if their requests are quick, and spares the URL classes that
-    /// have not changed. However slow those are, the backends had coped with them.
-    fn blame_floods(&mut self, suspects: &Suspects) {
+    /// Makes the floods causes, but one of ordinary pages only if it `needs_cap`. Spares the URL
+    /// classes that have not changed, because the backends had coped with them.
+    fn blame_floods(&mut self, suspects: &Suspects, needs_cap: impl Fn(KeyIndex) -> bool) {
         self.floods = floods::find(&self.demand, suspects, &self.floods);
         self.has_had_flood |= !self.floods.is_empty();
         for (&url, &class) in suspects {
@@ -409,13 +425,26 @@ impl CauseFinder {
                 self.found.remove(&url);
             }
         }
-        self.found.extend(&self.floods);
+        let floods = self.floods.iter();
+        self.found
+            .extend(floods.filter(|(key, one)| !one.is_ordinary_page() || needs_cap(**key)));
     }
 
     /// Reports whether a suspect is a URL class whose usual rate is known, and that is not surging.
     fn may_have_usual_rate(&self, key: KeyIndex, suspect: Suspect) -> bool {
         self.demand.surge(key, suspect.demand).is_some()
-            && !is_surging(&self.demand, key, suspect.demand, SURGE_FACTOR)
+            && !is_surging(&self.demand, key, suspect.demand, surge_factor(suspect))
+    }
+
+    /// Reports whether other requests would still be sent if this `key` became a cause. Otherwise
+    /// its cap would help nobody, and no response could show that a delay has ended.
+    fn leaves_others(&self, key: KeyIndex, suspects: &Suspects) -> bool {
+        let mut others = suspects.iter().filter(|(other, _)| **other != key);
+        others.any(|(other, one)| {
+            !other.is_client()
+                && !self.found.contains_key(other)
+                && one.requests > FLOOD_REQUESTS_MIN
+        })
     }
 
     /// Adds the clients that stand out in a URL class, and the class without their requests.
@@ -545,6 +574,12 @@ impl Suspect {
         self.ended += other.ended;
         self.weight += other.weight;
         self.load += other.load;
+    }
+
+    /// Reports whether its requests are quick, and like the usual ones of its URL class.
+    fn is_ordinary_page(self) -> bool {
+        matches!(self.kind, SuspectKind::UsualUrl | SuspectKind::BusyClient)
+            && self.work < SLOW_WORK
     }
 
     /// Reports whether its requests are slow, and far slower than its URL class usually is.

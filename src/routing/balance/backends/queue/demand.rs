@@ -244,7 +244,7 @@ impl DemandTable {
 
     /// Returns the delay that responses have had `within` this time. Only the quickest class
     /// counts, because any other may have become slow by itself.
-    fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
+    pub(super) fn delay(&self, within: Duration, now_micros: u64) -> Option<f64> {
         let is_recent = |url: &&UrlDemand| {
             Duration::from_micros(now_micros.abs_diff(url.responded_micros)) < within
         };

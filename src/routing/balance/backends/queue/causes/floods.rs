@@ -11,6 +11,9 @@ use crate::backends::queue::demand::{Demand, DemandTable};
 pub(super) const SURGE_FACTOR: f64 = 1.6;
 const SURGE_END_FACTOR: f64 = 1.1;
 
+/// Quick pages need a larger surge, because the backends often cope with more of those.
+const PAGE_SURGE_FACTOR: f64 = 4.0;
+
 /// A client needs no surge if its requests take this many times as long as those of other users.
 const COSTLY_FACTOR: f64 = 3.0;
 
@@ -25,13 +28,16 @@ pub(super) fn find(demand: &DemandTable, suspects: &Suspects, previous: &Suspect
     for (&key, &suspect) in suspects {
         let was_flood = previous.contains_key(&key);
         let share_min = MAJOR_SHARE - if was_flood { HYSTERESIS } else { 0.0 };
-        let factor = if was_flood {
-            SURGE_END_FACTOR
-        } else {
-            SURGE_FACTOR
-        };
+        let factor = surge_factor(suspect)
+            / if was_flood {
+                SURGE_FACTOR / SURGE_END_FACTOR
+            } else {
+                1.0
+            };
         // Many cheap requests can hide the load of costly ones.
-        let is_heavy = suspect.load > share_min * load || 2.0 * suspect.requests > requests;
+        let may_hide_load = was_flood || !suspect.is_ordinary_page();
+        let is_heavy =
+            suspect.load > share_min * load || may_hide_load && 2.0 * suspect.requests > requests;
         if !is_heavy || suspect.requests <= FLOOD_REQUESTS_MIN {
             continue;
         }
@@ -50,6 +56,15 @@ pub(super) fn find(demand: &DemandTable, suspects: &Suspects, previous: &Suspect
         }
     }
     floods
+}
+
+/// Returns the surge at which a suspect becomes a flood.
+pub(super) fn surge_factor(suspect: Suspect) -> f64 {
+    if suspect.is_ordinary_page() {
+        PAGE_SURGE_FACTOR
+    } else {
+        SURGE_FACTOR
+    }
 }
 
 /// Reports whether these requests exceed the usual ones of a class by a `factor`, even without

@@ -309,7 +309,13 @@ fn quick_url_is_a_flood_only_if_it_has_surged() {
     for (before, traffic) in [(20.0, flooded), (200.0, TrafficLevel::Usual)] {
         for delay in [0, 3000] {
             let mut causes = with_rates([10.0, 5.0, 0.0, 0.0, before]);
-            let found = find(&mut causes, &[usual(OTHER_FILES, 200)], delay);
+            find(&mut causes, &[usual(OTHER_FILES, 200)], delay);
+            let crowded = BackendPressure {
+                is_delayed: true,
+                has_small_windows: true,
+                ..PRESSURE
+            };
+            let found = causes.find(ClassSet::default(), crowded, |_| false, END);
             assert_eq!(found.contains(&url(OTHER_FILES)), traffic == flooded);
             assert_eq!(causes.traffic(), traffic, "{before} a second, {delay} ms");
         }
