@@ -470,13 +470,12 @@ impl ActiveLimit {
         }
     }
 
-    /// Records how the traffic compares with that before the limit, and whether the queue has not
-    /// been empty for half a second.
-    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, has_queue: bool, now: Duration) {
+    /// Records how the traffic compares with that before the limit, and whether requests wait.
+    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, is_awaited: bool, now: Duration) {
         if self.phase == LimitPhase::Testing {
             return;
         }
-        self.traffic.record(traffic, has_queue, now);
+        self.traffic.record(traffic, is_awaited, now);
         let TrafficLevel::Flooded(classes) = traffic else {
             return;
         };
@@ -486,7 +485,7 @@ impl ActiveLimit {
         }
         // The slow requests of a flood can prevent the proof, but it must not be released.
         let is_ending = now + REPORT_INTERVAL >= self.deadline && !self.is_shared();
-        if is_ending && !self.is_proved() && self.has_response() {
+        if is_ending && !self.is_proved() && self.has_response() && self.blames_flood(now) {
             self.begin_limiting(now);
         }
     }
@@ -654,7 +653,7 @@ impl ActiveLimit {
             let slow = self.proof.slow_checks(now);
             slow.filter(|class| !self.blames_other_nodes(*class, false, now))
         };
-        if checks().count() < VERDICT_LENGTH || self.traffic.is_flooded(now) {
+        if checks().count() < VERDICT_LENGTH || self.blames_flood(now) {
             return false;
         }
         let slow: ClassSet = checks().collect();
@@ -663,6 +662,15 @@ impl ActiveLimit {
         let late = self.classes.late().iter();
         let telling = late.filter(|class| self.quick_time(*class).is_some() && is_in_use(*class));
         slow.iter().count() >= telling.count().min(VERDICT_LENGTH)
+    }
+
+    /// Reports whether slow responses are put down to a flood. It is harmless, like a crawler in a
+    /// slowdown, if a drain has not even halved the delay and no other node can be the reason.
+    fn blames_flood(&self, now: Duration) -> bool {
+        let reference = self.classes.reference(now);
+        let least = reference.and_then(|class| self.classes[class].least_delay());
+        let is_in_vain = least.is_some_and(|least| least > self.evidence.delay / 2);
+        self.traffic.is_flooded(now) && (!is_in_vain || self.is_proved() || self.is_shared())
     }
 
     fn begin_limiting(&mut self, now: Duration) {

@@ -108,18 +108,21 @@ impl LimitedClasses {
     /// cured that class, they have acknowledged requests that were still in the queue.
     pub(super) fn note_bypassing(&mut self, class: UrlClass, others: ClassSet, now: Duration) {
         let known = self.bypassing(now);
+        // A flood may be slow by itself.
+        let is_telling = !known.contains(class) && !self.flooded.contains(class);
         // Once for each recovery, because a class that hangs stays late.
-        if !known.contains(class) && self[class].take_recovery() {
+        if is_telling && self[class].take_recovery() {
             self.set_bypassing(known.union(others), now);
         }
     }
 
-    /// Reports whether a response may have come from a cache, or has ended a poll early.
+    /// Reports whether a response may have come from a cache, or has ended a poll.
     pub(super) fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
         let is_too_quick =
             took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
-        let is_short_poll = self.may_be_poll(class) && 2 * took < self.usual_or_max(class);
-        is_too_quick || is_short_poll || self.bypassing(now).contains(class)
+        let is_poll = self.may_be_poll(class)
+            && (!self.reliable.contains(class) || 2 * took < self.usual_or_max(class));
+        is_too_quick || is_poll || self.bypassing(now).contains(class)
     }
 
     /// Reports whether a class takes as long as a poll. If the queue has shown in one that is about

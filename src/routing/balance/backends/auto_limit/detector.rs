@@ -17,6 +17,11 @@ use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after
 const BLOCK_LENGTH: usize = 8;
 const BLOCK_TIME: Duration = Duration::from_millis(500);
 
+/// During a surge of requests, this many are enough if no more arrive in this time. A flood can
+/// leave a quiet node, or the backend of a hash, only a few responses before it has none.
+const SHORT_BLOCK_LENGTH: usize = 3;
+const SHORT_BLOCK_TIME: Duration = Duration::from_secs(2);
+
 /// The delay has risen if the least of a block exceeds the median of an earlier one by a quarter.
 /// That one is up to this old, because backends that share their CPU slow down gradually. It may
 /// also be twice as old as its delay, or a long queue could never grow quickly enough.
@@ -61,6 +66,9 @@ pub(super) struct Detector {
     seen: Vec<ClientMark>,
     /// The delay of the latest response, until it is reported to the other nodes.
     unreported: Option<Duration>,
+    /// True if the group has a surge of requests, and the second in which that was checked.
+    has_surge: bool,
+    surge_second: u64,
 }
 
 /// The requests of a class since its last prompt response.
@@ -153,6 +161,14 @@ impl Detector {
             }
             (None, true) => self.end_streak(sample.class),
             (None, false) => {}
+        }
+    }
+
+    /// Asks whether the group `has_surge`, at most once a second.
+    pub(super) fn check_surge(&mut self, has_surge: impl FnOnce() -> bool, now: Duration) {
+        if self.surge_second != now.as_secs() {
+            self.surge_second = now.as_secs();
+            self.has_surge = has_surge();
         }
     }
 
@@ -278,7 +294,8 @@ impl Detector {
         let (&class, streak) = self
             .streaks
             .iter()
-            .filter(|(_, streak)| streak.is_long() && (streak.has_grown() || streak.was_reliable))
+            .filter(|(_, streak)| self.is_enough(streak.length, streak.began, streak.updated))
+            .filter(|(_, streak)| streak.has_grown() || streak.was_reliable)
             .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
         let mut lost_work: Vec<_> = self.lost.iter().map(|lost| lost.usual).collect();
         lost_work.sort_unstable();
@@ -382,6 +399,12 @@ impl Detector {
         self.streaks.values().any(|streak| streak.was_reliable)
     }
 
+    /// Reports whether this many late requests between `first` and `last` make a block.
+    fn is_enough(&self, length: usize, first: Duration, last: Duration) -> bool {
+        length >= BLOCK_LENGTH && last >= first + BLOCK_TIME
+            || self.has_surge && length >= SHORT_BLOCK_LENGTH && last >= first + SHORT_BLOCK_TIME
+    }
+
     fn add_response(&mut self, class: UrlClass, delay: Duration, now: Duration) {
         if self.block.is_empty() {
             self.block_began = now;
@@ -390,7 +413,7 @@ impl Detector {
         if self.block.len() < 8 * BLOCK_LENGTH {
             self.block.push((delay, class));
         }
-        if self.block.len() < BLOCK_LENGTH || now < self.block_began + BLOCK_TIME {
+        if !self.is_enough(self.block.len(), self.block_began, now) {
             return;
         }
         self.block.sort_unstable();

@@ -273,7 +273,7 @@ impl AutoLimit {
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
-            active.note_traffic(traffic, congestion.is_some(), now);
+            active.note_traffic(traffic, is_awaited, now);
             if let Some(restraint) = restraint {
                 active.note_restraint(restraint, now);
             }

@@ -232,9 +232,12 @@ impl LimitState {
     /// Begins or widens the limit, if there is evidence where the `sample` comes from.
     pub(super) fn act(&mut self, sample: &ResponseWait, group: &Group) {
         let scope = sample.scope();
-        let Some(detector) = self.detectors.get(&scope) else {
+        let now_micros = self.now.as_micros() as u64;
+        let Some(detector) = self.detectors.get_mut(&scope) else {
             return;
         };
+        detector.check_surge(|| group.history().has_surge(now_micros), self.now);
+        let detector = &self.detectors[&scope];
         let own = detector.evidence();
         // A backend that was slow without a queue is limited again only if its delay grows.
         let is_released = |active: &ActiveLimit| active.has_released(sample.backend);
@@ -246,11 +249,7 @@ impl LimitState {
             return;
         };
         // A backend that is silent while others respond is ejected instead.
-        let silence = |usual_max| {
-            group
-                .history()
-                .silence(usual_max, self.now.as_micros() as u64)
-        };
+        let silence = |usual_max| group.history().silence(usual_max, now_micros);
         let is_silent = detector.is_unanswered(silence);
         // A queue that was just cured, or a flood that has moved on to another backend, need not
         // be seen to grow again.
@@ -287,7 +286,7 @@ impl LimitState {
         active
             .classes_mut()
             .set_history(reliable, detector.longest_times());
-        let rates = group.history().usual_rates(self.now.as_micros() as u64);
+        let rates = group.history().usual_rates(now_micros);
         let queue = &group.queue().waiting;
         queue.with_demand(|table| table.set_usual_rates(rates));
         self.activate(active);

@@ -14,7 +14,7 @@ pub(super) struct TrafficTimes {
     /// When the traffic was last recorded, and when it last differed from the usual.
     recorded: Duration,
     unusual: Duration,
-    /// When requests last waited more than briefly.
+    /// When requests last waited for the limit.
     waited: Duration,
 }
 
@@ -28,9 +28,9 @@ impl TrafficTimes {
         }
     }
 
-    pub(super) fn record(&mut self, level: TrafficLevel, has_queue: bool, now: Duration) {
+    pub(super) fn record(&mut self, level: TrafficLevel, is_awaited: bool, now: Duration) {
         self.recorded = now;
-        if has_queue {
+        if is_awaited {
             self.waited = now;
         }
         if level != TrafficLevel::Usual {

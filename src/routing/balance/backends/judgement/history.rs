@@ -129,13 +129,32 @@ impl GroupHistory {
     /// Returns the usual requests a second of each class; nothing in the first ten seconds or so.
     pub(crate) fn usual_rates(&self, now_micros: u64) -> Vec<Range<f32>> {
         let now = MilliStamp::from_micros(now_micros);
-        let rates = || ClassSet::ALL.iter().map(|class| &self.class(class).rate);
-        // A new class has had no requests for as long as the others have been counted.
-        let seconds = rates().map(UsualRate::seconds).fold(0.0, f32::max);
-        if seconds < 0.5 {
+        let Some(seconds) = self.counted_seconds() else {
             return Vec::new();
-        }
-        rates().map(|rate| rate.per_second(seconds, now)).collect()
+        };
+        self.rates()
+            .map(|rate| rate.per_second(seconds, now))
+            .collect()
+    }
+
+    /// Reports whether a class with over a quarter of the requests has far more than usual.
+    pub(crate) fn has_surge(&self, now_micros: u64) -> bool {
+        let now = MilliStamp::from_micros(now_micros);
+        let all: f32 = self.rates().map(|rate| rate.current(now)).sum();
+        let mut major = self.rates().filter(|rate| 4.0 * rate.current(now) > all);
+        self.counted_seconds()
+            .is_some_and(|seconds| major.any(|rate| rate.is_surging(seconds, now)))
+    }
+
+    fn rates(&self) -> impl Iterator<Item = &UsualRate> {
+        ClassSet::ALL.iter().map(|class| &self.class(class).rate)
+    }
+
+    /// Returns the time that the usual rates cover, if it is enough. A new class has had no
+    /// requests for as long as the others have been counted.
+    fn counted_seconds(&self) -> Option<f32> {
+        let seconds = self.rates().map(UsualRate::seconds).fold(0.0, f32::max);
+        (seconds >= 0.5).then_some(seconds)
     }
 
     /// Returns the number by which other nodes know the URLs of a class.

@@ -13,6 +13,12 @@ use super::atomics::{AtomicF32, AtomicStamp, MilliStamp};
 /// A request begins to count after about this many seconds, and then counts for about as long.
 const LAG: f32 = 90.0;
 
+/// For the current rate, a request counts less by a factor of e after this many seconds.
+const CURRENT_MEMORY: f32 = 10.0;
+
+/// A surge has this many times the usual rate, which retries alone do not reach.
+const SURGE_FACTOR: f32 = 4.0;
+
 /// About this many requests a second are sampled, which bounds the writes that workers share.
 const SAMPLE_RATE: f32 = 30.0;
 
@@ -21,6 +27,8 @@ pub(super) struct UsualRate {
     requests: LaggedSum,
     /// The time that they cover.
     seconds: LaggedSum,
+    /// The latest requests, even if the backends were behind.
+    current: AtomicF32,
     updated: AtomicStamp,
 }
 
@@ -35,12 +43,23 @@ impl UsualRate {
     /// Counts a request, and the time since the last one, unless the group `is_behind`.
     #[inline]
     pub(super) fn count(&self, is_behind: impl FnOnce() -> bool, now_micros: u64) {
-        let weight = (self.requests.recent.get() * (1.0 / LAG / SAMPLE_RATE)).max(1.0);
+        let now = MilliStamp::from_micros(now_micros);
+        // After a flood, the next sample could otherwise take minutes.
+        let weight = if self.updated.age(now) < 1000 {
+            (self.current.get() * (1.0 / CURRENT_MEMORY / SAMPLE_RATE)).max(1.0)
+        } else {
+            1.0
+        };
         // Fibonacci hashing makes the time random enough.
         let random = (now_micros.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
         if random as f32 * weight <= u32::MAX as f32 {
-            self.add_sample(weight, is_behind(), MilliStamp::from_micros(now_micros));
+            self.add_sample(weight, is_behind(), now);
         }
+    }
+
+    /// Returns the requests of about the last [`CURRENT_MEMORY`].
+    pub(super) fn current(&self, now: MilliStamp) -> f32 {
+        self.current.get() * (-self.idle_seconds(now) / CURRENT_MEMORY).exp()
     }
 
     /// Returns the time that the count covers.
@@ -57,14 +76,24 @@ impl UsualRate {
         least.powi(2) / seconds..(root + DEVIATION).powi(2) / seconds
     }
 
+    /// Reports whether the current rate is far above the usual one over these `seconds`.
+    pub(super) fn is_surging(&self, seconds: f32, now: MilliStamp) -> bool {
+        // Fewer requests may be those of a single page.
+        const REQUESTS_MIN: f32 = 5.0;
+        let usual = self.per_second(seconds, now).end * CURRENT_MEMORY;
+        self.current(now) > REQUESTS_MIN.max(SURGE_FACTOR * usual)
+    }
+
     pub(super) fn start_over(&self) {
         self.requests.recent.set(0.0);
         self.requests.usual.set(0.0);
+        self.current.set(0.0);
     }
 
     #[cold]
     fn add_sample(&self, weight: f32, is_behind: bool, now: MilliStamp) {
         let idle = self.idle_seconds(now);
+        self.current.set(self.current(now) + weight);
         self.updated.renew(now, 1);
         if !is_behind {
             self.requests.add(weight, idle);
@@ -133,5 +162,24 @@ mod tests {
         send(&rate, 10, 100_000, 300..315, false);
         let usual = send(&rate, 10, 100_000, 315..600, true);
         assert!((10.0..13.0).contains(&usual), "{usual}");
+    }
+
+    #[test]
+    fn surge_is_seen_while_the_backends_are_behind_and_ends_with_the_flood() {
+        let rate = UsualRate::default();
+        for (burst, period, is_surging) in [
+            (1, 1..300, false),
+            (3, 300..340, false),
+            (200, 340..345, true),
+            (1, 345..400, false),
+        ] {
+            let now = MilliStamp::from_micros(period.end * 1_000_000);
+            send(&rate, burst, 100_000, period.clone(), period.start > 1);
+            assert_eq!(
+                rate.is_surging(rate.seconds(), now),
+                is_surging,
+                "{period:?}"
+            );
+        }
     }
 }

@@ -22,6 +22,7 @@
 //! | nor is the main page | it is paused in a slowdown, which costs 10 to 35 points |
 //! | nor any unchanged URL beside a flood | a page of one second is paused, and gets 13 to 29 % |
 //! | [`floods`] are causes | a flood of mixed requests gets slow pages paused |
+//! | even before their work is known | with a hash, the pages of idle backends are paused for 45 s |
 //! | a few heavy clients stand for their URL | five clients on the main page cost 25 points |
 //! | a busy client of a usual URL is no cause | a NAT router is paused for a minute in a slowdown |
 //! | without a flood, a long delay is put down to the heaviest | a retry storm leaves 3 % |
@@ -186,8 +187,7 @@ impl CauseFinder {
         self.add_slowest(&suspects, pressure.patience, &has_cap);
         // The requests of occasional clients count for their URL classes too.
         suspects.retain(|key, one| !key.is_client() || one.requests > FLOOD_REQUESTS_MIN);
-        let is_delaying = pressure.is_delayed && pressure.has_small_windows;
-        self.blame_floods(&suspects, |key| is_delaying || has_cap(key));
+        self.blame_floods(&suspects);
         // Such a delay blurs all estimates, and few clients would be served in it anyway.
         let delay = self.demand.delay(LONG_DELAY_MEMORY, now_micros);
         let is_long = delay.is_some_and(|delay| 2.0 * delay > pressure.patience.as_secs_f64());
@@ -412,9 +412,9 @@ impl CauseFinder {
         }
     }
 
-    /// Makes the floods causes, but one of ordinary pages only if it `needs_cap`. Spares the URL
-    /// classes that have not changed, because the backends had coped with them.
-    fn blame_floods(&mut self, suspects: &Suspects, needs_cap: impl Fn(KeyIndex) -> bool) {
+    /// Makes the floods causes. Spares the URL classes that have not changed, because the backends
+    /// had coped with them.
+    fn blame_floods(&mut self, suspects: &Suspects) {
         self.floods = floods::find(&self.demand, suspects, &self.floods);
         self.has_had_flood |= !self.floods.is_empty();
         for (&url, &class) in suspects {
@@ -425,9 +425,7 @@ impl CauseFinder {
                 self.found.remove(&url);
             }
         }
-        let floods = self.floods.iter();
-        self.found
-            .extend(floods.filter(|(key, one)| !one.is_ordinary_page() || needs_cap(**key)));
+        self.found.extend(&self.floods);
     }
 
     /// Reports whether a suspect is a URL class whose usual rate is known, and that is not surging.
@@ -501,7 +499,9 @@ impl CauseFinder {
                 .and_modify(|known| known.add(suspect))
                 .or_insert(suspect);
         }
-        if let Some(work) = class.work_of(rest) {
+        // A drain can last for a minute before any request of a flood ends.
+        let is_flood = rest.is_frequent() && is_surging(&self.demand, url, rest, SURGE_FACTOR);
+        if let Some(work) = class.work_of(rest).or(is_flood.then_some(WORK_MAX)) {
             let kind = match class.usual() {
                 None => SuspectKind::NewUrl,
                 Some(usual) if work < SLOW_URL_FACTOR * usual => SuspectKind::UsualUrl,

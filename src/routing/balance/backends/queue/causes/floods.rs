@@ -14,6 +14,9 @@ const SURGE_END_FACTOR: f64 = 1.1;
 /// Quick pages need a larger surge, because the backends often cope with more of those.
 const PAGE_SURGE_FACTOR: f64 = 4.0;
 
+/// The work of a suspect is only a guess until this share of its requests has ended.
+const KNOWN_SHARE: f64 = 0.1;
+
 /// A client needs no surge if its requests take this many times as long as those of other users.
 const COSTLY_FACTOR: f64 = 3.0;
 
@@ -34,8 +37,9 @@ pub(super) fn find(demand: &DemandTable, suspects: &Suspects, previous: &Suspect
             } else {
                 1.0
             };
-        // Many cheap requests can hide the load of costly ones.
-        let may_hide_load = was_flood || !suspect.is_ordinary_page();
+        // Many cheap requests can hide the load of costly ones, above all while few have ended.
+        let is_hardly_known = suspect.ended < KNOWN_SHARE * suspect.requests;
+        let may_hide_load = was_flood || is_hardly_known || !suspect.is_ordinary_page();
         let is_heavy =
             suspect.load > share_min * load || may_hide_load && 2.0 * suspect.requests > requests;
         if !is_heavy || suspect.requests <= FLOOD_REQUESTS_MIN {
