@@ -100,28 +100,29 @@ fn draw_flood(choices: &mut Choices, workers: f64, page: f64) -> String {
     }
 }
 
-/// Returns the most seconds for which the pages got under half, after their first recovery. Before
-/// that, the backends work off what they got without a limit.
+/// Returns the most seconds for which the pages got under half, after they first got most responses
+/// again. Before that, some backend works off what it got without a limit.
 fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize> {
     let (result, requests) = seen(scenario, &weir(scenario, policy), seed);
     let mut held = requests
         .iter()
         .filter(|one| one.waited > 0.05 || one.backend.is_none());
     let start = held.find(|one| one.arrived > ONSET as f64)?.arrived as usize / PERIOD;
-    // The served requests of each period, minus the lost ones.
-    let mut balances = BTreeMap::<usize, i32>::new();
+    // The served requests of each period, and all of them.
+    let mut counts = BTreeMap::<usize, (f64, f64)>::new();
     for request in &requests {
         if request.kind == 0 || result.kinds[request.kind].name.starts_with("page") {
-            let balance = balances
-                .entry(request.arrived as usize / PERIOD)
-                .or_default();
-            *balance += if request.failed.is_none() { 1 } else { -1 };
+            let (served, all) = counts.entry(request.arrived as usize / PERIOD).or_default();
+            *served += f64::from(request.failed.is_none());
+            *all += 1.0;
         }
     }
-    let periods = balances.range(start + 1..);
-    let served: Vec<_> = periods.map(|(_, balance)| *balance >= 0).collect();
-    let recovery = served.windows(2).position(|pair| pair == [true, true])?;
-    let outages = served[recovery..].split(|is_served| *is_served);
+    let periods = counts.range(start + 1..);
+    let shares: Vec<_> = periods.map(|(_, (served, all))| served / all).collect();
+    let recovery = shares
+        .windows(2)
+        .position(|pair| pair[0].min(pair[1]) >= 0.8)?;
+    let outages = shares[recovery..].split(|share| *share >= 0.5);
     outages.map(|periods| periods.len() * PERIOD).max()
 }
 
@@ -132,7 +133,7 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
     let seeds = match number("WEIR_SEED") {
         Some(first) => (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect(),
-        None => vec![25, 27, 187, 251, 269, 402, 527, 579, 600, 664],
+        None => vec![25, 27, 187, 251, 269, 402, 527, 579, 30300, 30464, 31177],
     };
     let mut report = String::new();
     for seed in seeds {
@@ -143,6 +144,43 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
         }
     }
     assert!(report.is_empty(), "{report}");
+}
+
+/// With a hash, one client floods one of three backends. The limit started minutes late in the
+/// first two runs. In the third, it paused the pages of all backends during the drain.
+#[test]
+#[ignore = "takes a while"]
+fn flood_at_one_backend_of_a_hash_spares_the_others() {
+    for (seed, least) in [(30141, 0.4), (30190, 0.9), (31223, 0.5)] {
+        let (text, policy) = draw_scenario(seed);
+        let scenario = load(&text);
+        let requests = seen(&scenario, &weir(&scenario, policy), seed).1;
+        let pages = requests.iter().filter(|request| request.kind == 0);
+        let pages =
+            pages.filter(|page| (ONSET + 50..ONSET + 110).contains(&(page.arrived as usize)));
+        let served = pages.clone().filter(|page| page.failed.is_none()).count();
+        assert!(served as f64 > least * pages.count() as f64, "seed {seed}");
+    }
+}
+
+/// The crawler counted as a flood, so the limit could not be refuted, and nearly nobody was served.
+#[test]
+#[ignore = "takes a while"]
+fn limit_ends_if_the_backends_become_slower_beside_a_harmless_surge() {
+    let scenario = load(&format!(
+        "warmup = '180s'\nduration = '60s'\n{}\n\
+         backends = [{{ capacity = 200, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 8, patience = '5s', kind = [\n\
+         {{ name = 'crawler', url = 5, proxied = true, rate = 8, at = '100s' }}] }}\n\
+         failure = [{{ kind = 'delay', by = '4200ms', ramp = '4s', at = '110s' }}]\n\
+         group.requests_max = 'auto'",
+        work(1.0, 0.3),
+    ));
+    for seed in 1..=3 {
+        let result = run(&scenario, &weir(&scenario, "adaptive"), seed);
+        assert!(result.limited_until.is_some(), "seed {seed}");
+        assert!(result.availability() > 0.3, "seed {seed}");
+    }
 }
 
 /// The nodes took the delay for each other's queue, and served under half for minutes.

@@ -22,7 +22,7 @@ use super::flood::FloodDetector;
 use super::url_class::{
     CLASSES, ClassHistory, ClassSet, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
 };
-use super::usual_rate::UsualRate;
+use super::usual_rate::CountedTime;
 
 /// Requests become misses once an earlier one has been without a response for this long. It is also
 /// the least time between two comparisons.
@@ -110,6 +110,7 @@ struct SharedGroupHistory {
     needs_review: AtomicBool,
     is_filtering: AtomicBool,
     overload: OverloadHistory,
+    rate_time: CountedTime,
 }
 
 impl GroupHistory {
@@ -129,32 +130,40 @@ impl GroupHistory {
     /// Returns the usual requests a second of each class; nothing in the first ten seconds or so.
     pub(crate) fn usual_rates(&self, now_micros: u64) -> Vec<Range<f32>> {
         let now = MilliStamp::from_micros(now_micros);
-        let Some(seconds) = self.counted_seconds() else {
+        let Some(seconds) = self.0.rate_time.seconds() else {
             return Vec::new();
         };
-        self.rates()
-            .map(|rate| rate.per_second(seconds, now))
-            .collect()
+        let rates = ClassSet::ALL.iter().map(|class| &self.class(class).rate);
+        rates.map(|rate| rate.per_second(seconds, now)).collect()
     }
 
     /// Reports whether a class with over a quarter of the requests has far more than usual.
     pub(crate) fn has_surge(&self, now_micros: u64) -> bool {
         let now = MilliStamp::from_micros(now_micros);
-        let all: f32 = self.rates().map(|rate| rate.current(now)).sum();
-        let mut major = self.rates().filter(|rate| 4.0 * rate.current(now) > all);
-        self.counted_seconds()
-            .is_some_and(|seconds| major.any(|rate| rate.is_surging(seconds, now)))
+        let current = |class| self.class(class).rate.current(now);
+        let all: f32 = ClassSet::ALL.iter().map(current).sum();
+        ClassSet::ALL
+            .iter()
+            .any(|class| 4.0 * current(class) > all && self.is_surging(class, now))
     }
 
-    fn rates(&self) -> impl Iterator<Item = &UsualRate> {
-        ClassSet::ALL.iter().map(|class| &self.class(class).rate)
+    /// Counts a request for the rates of its class.
+    #[inline]
+    pub(super) fn count_request(
+        &self,
+        class: UrlClass,
+        is_behind: impl FnOnce() -> bool,
+        now_micros: u64,
+    ) {
+        self.class(class)
+            .rate
+            .count(&self.0.rate_time, is_behind, now_micros);
     }
 
-    /// Returns the time that the usual rates cover, if it is enough. A new class has had no
-    /// requests for as long as the others have been counted.
-    fn counted_seconds(&self) -> Option<f32> {
-        let seconds = self.rates().map(UsualRate::seconds).fold(0.0, f32::max);
-        (seconds >= 0.5).then_some(seconds)
+    /// Reports whether a class has far more requests than usual.
+    pub(super) fn is_surging(&self, class: UrlClass, now: MilliStamp) -> bool {
+        let seconds = self.0.rate_time.seconds();
+        seconds.is_some_and(|seconds| self.class(class).rate.is_surging(seconds, now))
     }
 
     /// Returns the number by which other nodes know the URLs of a class.
@@ -200,7 +209,7 @@ impl GroupHistory {
             };
             class.end_sample(now, result);
         }
-        class.observe_time(micros, false, now);
+        class.observe_time(micros, || false, now);
     }
 
     pub(crate) fn note_abandoned_login(&self, class: UrlClass, now_micros: u64) {

@@ -134,11 +134,7 @@ impl AttemptProgress {
             self.stage = ResponseStage::Paced;
         }
         let is_behind = || group.auto_limit().may_be_behind(now_micros);
-        group
-            .history()
-            .class(class)
-            .rate
-            .count(is_behind, now_micros);
+        group.history().count_request(class, is_behind, now_micros);
         let progress = history.class(class);
         self.is_sample = progress.sent(now) && group.history().class(class).begin_sample(now);
         self.is_miss = unlikely(progress.is_behind(now))
@@ -200,7 +196,11 @@ impl AttemptProgress {
             self.note_wait(group, Some(pace), now);
         }
         self.end_wait(group, index);
-        let may_be_queued = group.auto_limit().is_crowded() && group.has_auto_limit();
+        let may_be_queued = || {
+            group.has_auto_limit()
+                && (group.auto_limit().is_crowded()
+                    || group.history().is_surging(self.profile.class, now))
+        };
         class.observe_time(micros, may_be_queued, now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);

@@ -25,10 +25,15 @@ const SAMPLE_RATE: f32 = 30.0;
 #[derive(Default)]
 pub(super) struct UsualRate {
     requests: LaggedSum,
-    /// The time that they cover.
-    seconds: LaggedSum,
     /// The latest requests, even if the backends were behind.
     current: AtomicF32,
+    updated: AtomicStamp,
+}
+
+/// The time that the usual rates of a group cover. A new class has had no requests for all of it.
+#[derive(Default)]
+pub(super) struct CountedTime {
+    seconds: LaggedSum,
     updated: AtomicStamp,
 }
 
@@ -40,9 +45,14 @@ struct LaggedSum {
 }
 
 impl UsualRate {
-    /// Counts a request, and the time since the last one, unless the group `is_behind`.
+    /// Counts a request, and the `time` since the last one, unless the group `is_behind`.
     #[inline]
-    pub(super) fn count(&self, is_behind: impl FnOnce() -> bool, now_micros: u64) {
+    pub(super) fn count(
+        &self,
+        time: &CountedTime,
+        is_behind: impl FnOnce() -> bool,
+        now_micros: u64,
+    ) {
         let now = MilliStamp::from_micros(now_micros);
         // After a flood, the next sample could otherwise take minutes.
         let weight = if self.updated.age(now) < 1000 {
@@ -53,25 +63,23 @@ impl UsualRate {
         // Fibonacci hashing makes the time random enough.
         let random = (now_micros.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
         if random as f32 * weight <= u32::MAX as f32 {
-            self.add_sample(weight, is_behind(), now);
+            self.add_sample(weight, time, is_behind(), now);
         }
     }
 
     /// Returns the requests of about the last [`CURRENT_MEMORY`].
     pub(super) fn current(&self, now: MilliStamp) -> f32 {
-        self.current.get() * (-self.idle_seconds(now) / CURRENT_MEMORY).exp()
-    }
-
-    /// Returns the time that the count covers.
-    pub(super) fn seconds(&self) -> f32 {
-        self.seconds.usual.get()
+        self.current.get() * (-idle_seconds(&self.updated, now) / CURRENT_MEMORY).exp()
     }
 
     /// Returns the requests a second over these `seconds`. Few requests give a wide range.
     pub(super) fn per_second(&self, seconds: f32, now: MilliStamp) -> Range<f32> {
         // The square root of a Poisson count has this standard deviation.
         const DEVIATION: f32 = 0.5;
-        let root = self.requests.usual_after(self.idle_seconds(now)).sqrt();
+        let root = self
+            .requests
+            .usual_after(idle_seconds(&self.updated, now))
+            .sqrt();
         let least = (root - DEVIATION).max(0.0);
         least.powi(2) / seconds..(root + DEVIATION).powi(2) / seconds
     }
@@ -91,21 +99,30 @@ impl UsualRate {
     }
 
     #[cold]
-    fn add_sample(&self, weight: f32, is_behind: bool, now: MilliStamp) {
-        let idle = self.idle_seconds(now);
+    fn add_sample(&self, weight: f32, time: &CountedTime, is_behind: bool, now: MilliStamp) {
+        let idle = idle_seconds(&self.updated, now);
+        let elapsed = idle_seconds(&time.updated, now);
+        time.updated.renew(now, 1);
         self.current.set(self.current(now) + weight);
         self.updated.renew(now, 1);
         if !is_behind {
             self.requests.add(weight, idle);
-            self.seconds.add(idle.min(LAG), idle);
+            time.seconds.add(elapsed.min(LAG), elapsed);
         }
     }
+}
 
-    fn idle_seconds(&self, now: MilliStamp) -> f32 {
-        match self.updated.get() {
-            MilliStamp::NEVER => 0.0,
-            updated => updated.age(now) as f32 / 1000.0,
-        }
+impl CountedTime {
+    /// Returns `None` in the first ten seconds or so.
+    pub(super) fn seconds(&self) -> Option<f32> {
+        Some(self.seconds.usual.get()).filter(|seconds| *seconds >= 0.5)
+    }
+}
+
+fn idle_seconds(updated: &AtomicStamp, now: MilliStamp) -> f32 {
+    match updated.get() {
+        MilliStamp::NEVER => 0.0,
+        updated => updated.age(now) as f32 / 1000.0,
     }
 }
 
@@ -129,17 +146,17 @@ mod tests {
 
     /// Sends a `burst` of requests at this `interval` for the `period`, and returns the usual rate.
     fn send(
-        rate: &UsualRate,
+        (rate, time): &(UsualRate, CountedTime),
         burst: u32,
         interval: usize,
         period: Range<u64>,
         is_behind: bool,
     ) -> f32 {
         for micros in (period.start * 1_000_000..period.end * 1_000_000).step_by(interval) {
-            (0..burst).for_each(|_| rate.count(|| is_behind, micros));
+            (0..burst).for_each(|_| rate.count(time, || is_behind, micros));
         }
         rate.per_second(
-            rate.seconds(),
+            time.seconds().unwrap(),
             MilliStamp::from_micros(period.end * 1_000_000),
         )
         .end
@@ -150,14 +167,14 @@ mod tests {
         for (burst, interval, expected) in
             [(1, 500_000, 2.0), (20, 200_000, 100.0), (3, 1000, 3000.0)]
         {
-            let usual = send(&UsualRate::default(), burst, interval, 1..200, false);
+            let usual = send(&Default::default(), burst, interval, 1..200, false);
             assert!((0.85..1.2).contains(&(usual / expected)), "{usual}");
         }
     }
 
     #[test]
     fn flood_does_not_become_usual() {
-        let rate = UsualRate::default();
+        let rate = Default::default();
         send(&rate, 1, 100_000, 1..300, false);
         send(&rate, 10, 100_000, 300..315, false);
         let usual = send(&rate, 10, 100_000, 315..600, true);
@@ -166,7 +183,7 @@ mod tests {
 
     #[test]
     fn surge_is_seen_while_the_backends_are_behind_and_ends_with_the_flood() {
-        let rate = UsualRate::default();
+        let rate = Default::default();
         for (burst, period, is_surging) in [
             (1, 1..300, false),
             (3, 300..340, false),
@@ -175,11 +192,8 @@ mod tests {
         ] {
             let now = MilliStamp::from_micros(period.end * 1_000_000);
             send(&rate, burst, 100_000, period.clone(), period.start > 1);
-            assert_eq!(
-                rate.is_surging(rate.seconds(), now),
-                is_surging,
-                "{period:?}"
-            );
+            let seconds = rate.1.seconds().unwrap();
+            assert_eq!(rate.0.is_surging(seconds, now), is_surging, "{period:?}");
         }
     }
 }
