@@ -49,7 +49,7 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const FAR_SLOWER: u32 = 3;
 
 /// Windows of this mean size can hardly shrink any further.
-const SMALL_SIZE: usize = 3;
+pub(super) const SMALL_SIZE: usize = 3;
 
 /// The size of a window at the proof.
 const INITIAL_SIZE: f32 = 2.0;
@@ -182,9 +182,9 @@ impl ActiveLimit {
     /// only in a cluster, where one slow request from each node can prevent the drain.
     pub(super) fn pressure(&self, now: Duration) -> Option<BackendPressure> {
         let is_delayed = self.is_shared_drain() || self.is_delayed(now);
-        let reference = self.classes.reference(now);
+        let reference = self.classes.reference_times(now);
         (self.is_proved() || is_delayed).then_some(BackendPressure {
-            is_late: reference.is_some_and(|class| self.classes[class].is_too_late(now)),
+            is_late: reference.is_some_and(|times| times.is_too_late(now)),
             is_delayed,
             patience: self.evidence.patience,
             backends: self.windows.len() as u32,
@@ -470,13 +470,13 @@ impl ActiveLimit {
         }
     }
 
-    /// Records how the traffic compares with that before the limit, and whether requests wait.
-    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, is_awaited: bool, now: Duration) {
+    /// Records how the traffic compares with that before the limit, and whether requests are held up.
+    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, has_queue: bool, now: Duration) {
         if self.phase == LimitPhase::Testing {
             return;
         }
-        self.traffic.record(traffic, is_awaited, now);
-        let TrafficLevel::Flooded(classes) = traffic else {
+        self.traffic.record(traffic, has_queue, now);
+        let TrafficLevel::Flooded(classes, _) = traffic else {
             return;
         };
         self.classes.set_flooded(classes);
@@ -525,15 +525,15 @@ impl ActiveLimit {
 
     /// Reports whether its responses confirm another node that has found the backends slower.
     pub(super) fn is_slower_too(&self, now: Duration) -> bool {
-        let reference = self.classes.reference(now);
-        let is_slow = reference.is_some_and(|class| self.classes[class].has_long_delay(now));
+        let reference = self.classes.reference_times(now);
+        let is_slow = reference.is_some_and(|times| times.has_long_delay(now));
         self.is_proved() && is_slow && !self.traffic.is_flooded(now)
     }
 
     /// Returns the least delay that would show a queue after this `conclusion`, even if it came at
     /// once. After a refutation, that is twice the delay of the drained backends.
     pub(super) fn relapse_delay(&self, conclusion: Conclusion, now: Duration) -> Option<Duration> {
-        let reference = self.classes.reference(now).map(|class| self.classes[class]);
+        let reference = self.classes.reference_times(now);
         let has_slowed = reference.is_some_and(ClassTimes::has_slowed);
         let has_cured_queue = self.evidence.has_grown && !has_slowed && self.released.is_empty();
         match conclusion {
@@ -642,11 +642,12 @@ impl ActiveLimit {
     /// The slow checks must be of several classes if several were late, because one that has become
     /// slow by itself may be what fills the backends.
     fn is_refuted(&self, now: Duration) -> bool {
-        let is_in_vain = |class| self.classes[class].is_in_vain(now);
-        if self.is_proved()
-            && self.traffic.is_usual()
-            && self.classes.reference(now).is_some_and(is_in_vain)
-        {
+        let is_in_vain = || {
+            self.classes
+                .reference_times(now)
+                .is_some_and(|times| times.is_in_vain(now))
+        };
+        if self.is_proved() && self.traffic.is_usual() && is_in_vain() {
             return true;
         }
         let checks = || {
@@ -665,11 +666,14 @@ impl ActiveLimit {
     }
 
     /// Reports whether slow responses are put down to a flood. It is harmless, like a crawler in a
-    /// slowdown, if a drain has not even halved the delay and no other node can be the reason.
+    /// slowdown, if the delay has outlasted its requests and no other node can be the reason.
     fn blames_flood(&self, now: Duration) -> bool {
-        let reference = self.classes.reference(now);
-        let least = reference.and_then(|class| self.classes[class].least_delay());
-        let is_in_vain = least.is_some_and(|least| least > self.evidence.delay / 2);
+        let least = self
+            .classes
+            .reference_times(now)
+            .and_then(ClassTimes::least_delay);
+        let is_in_vain =
+            least > Some(self.evidence.delay / 4) && !self.traffic.fills(self.windows.len(), now);
         self.traffic.is_flooded(now) && (!is_in_vain || self.is_proved() || self.is_shared())
     }
 
@@ -684,7 +688,8 @@ impl ActiveLimit {
         let is_proved = self.is_proved();
         let is_delayed = self.is_delayed(now);
         let is_tolerable = self.is_tolerable(request.class, took);
-        let may_be_foreign = self.blames_other_nodes(request.class, is_tolerable, now);
+        let may_be_queued = self.blames_other_nodes(request.class, is_tolerable, now)
+            || self.traffic.fills(self.windows.len(), now);
         let Some(window) = self.windows.get_mut(&request.backend) else {
             return;
         };
@@ -692,7 +697,7 @@ impl ActiveLimit {
             return;
         };
         // The backends are slower only if no smaller window could make responses quicker.
-        let may_rise = window.size(true) == 1 && !may_be_foreign;
+        let may_rise = window.size(true) == 1 && !may_be_queued;
         // Otherwise the other classes could keep the window from ever being empty.
         let awaits_base = may_rise && self.classes.has_stale_base(request.class, now);
         let times = &mut self.classes[request.class];

@@ -192,6 +192,10 @@ impl LimitedClasses {
             .or_else(usually_quickest)
     }
 
+    pub(super) fn reference_times(&self, now: Duration) -> Option<ClassTimes> {
+        self.reference(now).map(|class| self[class])
+    }
+
     /// Reports whether a class has become slow by itself: another is about as quick, and not late.
     pub(super) fn has_slowed_alone(&self, class: UrlClass, now: Duration) -> bool {
         let Some(own) = self[class].best_seconds(now) else {

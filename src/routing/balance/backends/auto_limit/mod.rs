@@ -43,6 +43,7 @@ use super::availability::ClientMark;
 use super::judgement::{ClassSet, GroupHistory, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
 use super::queue::caps::BackendPressure;
+use super::queue::causes::TrafficLevel;
 use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
@@ -264,16 +265,21 @@ impl AutoLimit {
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
         let restraint = self.queue.restraint();
-        let traffic = self.queue.traffic();
+        let mut traffic = self.queue.traffic();
+        // The backends may still work on the requests that a flood has abandoned.
+        if let TrafficLevel::Flooded(_, in_flight) = &mut traffic {
+            *in_flight += self.measured.load(Relaxed);
+        }
         let congestion = self.queue.congestion(now_micros);
         // Requests that wait for a cap show nothing about the windows. A flood that leaves at once
         // lets the queue run empty now and then.
-        let is_congested = !self.queue.has_caps()
+        let has_caps = self.queue.has_caps();
+        let is_congested = !has_caps
             && congestion.is_some_and(|queue| queue.lasted >= IDLE_MAX || queue.is_newest_first);
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
-            active.note_traffic(traffic, is_awaited, now);
+            active.note_traffic(traffic, congestion.is_some() || is_awaited && has_caps, now);
             if let Some(restraint) = restraint {
                 active.note_restraint(restraint, now);
             }

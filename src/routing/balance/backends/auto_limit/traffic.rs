@@ -5,16 +5,18 @@
 
 use std::time::Duration;
 
-use super::active::{DRAIN_MAX, IDLE_MAX};
+use super::active::{DRAIN_MAX, IDLE_MAX, SMALL_SIZE};
 use crate::backends::queue::causes::TrafficLevel;
 
 pub(super) struct TrafficTimes {
     /// Until when the latest flood counts.
     flood_end: Duration,
+    /// Its requests in flight.
+    flood_in_flight: u32,
     /// When the traffic was last recorded, and when it last differed from the usual.
     recorded: Duration,
     unusual: Duration,
-    /// When requests last waited for the limit.
+    /// When requests last waited for a cap, or more than briefly.
     waited: Duration,
 }
 
@@ -22,27 +24,35 @@ impl TrafficTimes {
     pub(super) fn new(now: Duration) -> TrafficTimes {
         TrafficTimes {
             flood_end: Duration::ZERO,
+            flood_in_flight: 0,
             recorded: now,
             unusual: now,
             waited: now,
         }
     }
 
-    pub(super) fn record(&mut self, level: TrafficLevel, is_awaited: bool, now: Duration) {
+    pub(super) fn record(&mut self, level: TrafficLevel, has_queue: bool, now: Duration) {
         self.recorded = now;
-        if is_awaited {
+        if has_queue {
             self.waited = now;
         }
         if level != TrafficLevel::Usual {
             self.unusual = now;
         }
-        if matches!(level, TrafficLevel::Flooded(_)) {
+        if let TrafficLevel::Flooded(_, in_flight) = level {
+            self.flood_in_flight = in_flight;
             self.flood_end = now + IDLE_MAX;
         }
     }
 
     pub(super) fn is_flooded(&self, now: Duration) -> bool {
         now < self.flood_end
+    }
+
+    /// Reports whether a flood has more requests at this many `backends` than small windows hold.
+    /// If they share their CPU, they are then full even if they have acknowledged all of those.
+    pub(super) fn fills(&self, backends: usize, now: Duration) -> bool {
+        self.is_flooded(now) && self.flood_in_flight as usize > SMALL_SIZE * backends
     }
 
     pub(super) fn is_usual(&self) -> bool {

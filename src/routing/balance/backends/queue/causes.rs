@@ -114,7 +114,8 @@ pub(super) struct CauseFinder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TrafficLevel {
     Usual,
-    Flooded(ClassSet),
+    /// The classes of a flood, and their requests in flight.
+    Flooded(ClassSet, u32),
     /// The usual rates are not known well enough, or retries could explain the increase.
     Unknown,
 }
@@ -276,7 +277,7 @@ impl CauseFinder {
 
     /// Compares the traffic with that before the limit. A single node drains without looking for
     /// causes, so the surge of a major class counts by itself.
-    pub(super) fn traffic(&self) -> TrafficLevel {
+    pub(super) fn traffic(&self, in_flight: impl Fn(KeyIndex) -> u32) -> TrafficLevel {
         let urls = self.demand.urls().map(|(url, class)| (url, class.demand()));
         let all: f64 = urls.clone().map(|(_, own)| own.requests()).sum();
         let mut flooded = Vec::new();
@@ -304,7 +305,9 @@ impl CauseFinder {
             }
         }
         if !flooded.is_empty() {
-            TrafficLevel::Flooded(flooded.into_iter().filter_map(KeyIndex::class).collect())
+            let classes: ClassSet = flooded.into_iter().filter_map(KeyIndex::class).collect();
+            let held = classes.iter().map(|class| in_flight(class.into())).sum();
+            TrafficLevel::Flooded(classes, held)
         } else if is_usual {
             TrafficLevel::Usual
         } else {
@@ -608,7 +611,13 @@ impl Suspect {
         let largest_load = quicker.map(|other| other.load).reduce(f64::max);
         match self.kind {
             SuspectKind::SlowClient | SuspectKind::BusyClient => true,
-            SuspectKind::NewUrl | SuspectKind::SlowedUrl => largest_load.is_some(),
+            SuspectKind::NewUrl => largest_load.is_some(),
+            // The queue that it causes can make the others look nearly as slow.
+            SuspectKind::SlowedUrl => {
+                let is_unchanged =
+                    |other: &Suspect| other.kind == SuspectKind::UsualUrl && other.work < self.work;
+                largest_load.is_some() || self.work > SLOW_WORK && quickest.iter().any(is_unchanged)
+            }
             SuspectKind::UsualUrl => {
                 largest_load.is_some_and(|load| load <= 2.0 * margin * self.load)
             }

@@ -485,7 +485,7 @@ impl<H> QueueScheduler<H> {
     }
 
     pub(crate) fn traffic(&self) -> TrafficLevel {
-        self.causes.traffic()
+        self.causes.traffic(|url| self.loads.get(url))
     }
 
     pub(crate) fn is_capped(&self, claim: &Claim) -> bool {

@@ -305,7 +305,7 @@ fn url_with_most_requests_is_not_taken_for_the_main_page_after_an_upgrade() {
 
 #[test]
 fn quick_url_is_a_flood_only_if_it_has_surged() {
-    let flooded = TrafficLevel::Flooded(ClassSet::default().with(OTHER_FILES.into()));
+    let flooded = TrafficLevel::Flooded(ClassSet::default().with(OTHER_FILES.into()), 0);
     for (before, traffic) in [(20.0, flooded), (200.0, TrafficLevel::Usual)] {
         for delay in [0, 3000] {
             let mut causes = with_rates([10.0, 5.0, 0.0, 0.0, before]);
@@ -317,7 +317,11 @@ fn quick_url_is_a_flood_only_if_it_has_surged() {
             };
             let found = causes.find(ClassSet::default(), crowded, |_| false, END);
             assert_eq!(found.contains(&url(OTHER_FILES)), traffic == flooded);
-            assert_eq!(causes.traffic(), traffic, "{before} a second, {delay} ms");
+            assert_eq!(
+                causes.traffic(|_| 0),
+                traffic,
+                "{before} a second, {delay} ms"
+            );
         }
     }
 }
