@@ -188,7 +188,7 @@ impl CauseFinder {
         self.add_slowest(&suspects, pressure.patience, &has_cap);
         // The requests of occasional clients count for their URL classes too.
         suspects.retain(|key, one| !key.is_client() || one.requests > FLOOD_REQUESTS_MIN);
-        self.blame_floods(&suspects);
+        self.blame_floods(&suspects, now_micros);
         // Such a delay blurs all estimates, and few clients would be served in it anyway.
         let delay = self.demand.delay(LONG_DELAY_MEMORY, now_micros);
         let is_long = delay.is_some_and(|delay| 2.0 * delay > pressure.patience.as_secs_f64());
@@ -417,8 +417,8 @@ impl CauseFinder {
 
     /// Makes the floods causes. Spares the URL classes that have not changed, because the backends
     /// had coped with them.
-    fn blame_floods(&mut self, suspects: &Suspects) {
-        self.floods = floods::find(&self.demand, suspects, &self.floods);
+    fn blame_floods(&mut self, suspects: &Suspects, now_micros: u64) {
+        self.floods = floods::find(&self.demand, suspects, &self.floods, now_micros);
         self.has_had_flood |= !self.floods.is_empty();
         for (&url, &class) in suspects {
             if self.has_had_flood
@@ -611,13 +611,7 @@ impl Suspect {
         let largest_load = quicker.map(|other| other.load).reduce(f64::max);
         match self.kind {
             SuspectKind::SlowClient | SuspectKind::BusyClient => true,
-            SuspectKind::NewUrl => largest_load.is_some(),
-            // The queue that it causes can make the others look nearly as slow.
-            SuspectKind::SlowedUrl => {
-                let is_unchanged =
-                    |other: &Suspect| other.kind == SuspectKind::UsualUrl && other.work < self.work;
-                largest_load.is_some() || self.work > SLOW_WORK && quickest.iter().any(is_unchanged)
-            }
+            SuspectKind::NewUrl | SuspectKind::SlowedUrl => largest_load.is_some(),
             SuspectKind::UsualUrl => {
                 largest_load.is_some_and(|load| load <= 2.0 * margin * self.load)
             }

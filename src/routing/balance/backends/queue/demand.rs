@@ -254,6 +254,16 @@ impl DemandTable {
         Some(took - usual)
     }
 
+    /// Reports whether the latest responses of a class are far slower than usual, and the delay of
+    /// other requests does not explain that.
+    pub(super) fn has_slowed_alone(&self, url: KeyIndex, now_micros: u64) -> bool {
+        const FACTOR: f64 = 4.0;
+        let times = self.url(url).and_then(|url| url.latest.zip(url.usual));
+        let delay = self.delay(DELAY_MEMORY, now_micros);
+        let both = times.zip(delay);
+        both.is_some_and(|((took, usual), delay)| took > FACTOR * (usual + delay.abs()))
+    }
+
     /// Returns the requests of this node since its last reports, for the heaviest URL classes and
     /// clients. The others are reported once they have added up.
     pub(crate) fn take_reports(&mut self, history: &GroupHistory) -> Vec<DemandReport> {

@@ -2,6 +2,8 @@
 //!
 //! A queue blurs all response times, and a flood can choose its own. But the number of requests is
 //! exact, and slower backends do not change it.
+//!
+//! A URL class whose requests have turned costly, as when its cache fails, counts as a flood too.
 
 use super::{FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, Suspect, SuspectKind, Suspects};
 use crate::backends::queue::claim::KeyIndex;
@@ -24,7 +26,12 @@ const COSTLY_FACTOR: f64 = 3.0;
 const HEAVY_CLIENT_SHARE: f64 = 1.0 / 16.0;
 
 /// Returns the floods among the `suspects`, given the `previous` ones.
-pub(super) fn find(demand: &DemandTable, suspects: &Suspects, previous: &Suspects) -> Suspects {
+pub(super) fn find(
+    demand: &DemandTable,
+    suspects: &Suspects,
+    previous: &Suspects,
+    now_micros: u64,
+) -> Suspects {
     let requests: f64 = suspects.values().map(|one| one.requests).sum();
     let load: f64 = suspects.values().map(|one| one.load).sum();
     let mut floods = Suspects::new();
@@ -45,7 +52,9 @@ pub(super) fn find(demand: &DemandTable, suspects: &Suspects, previous: &Suspect
         if !is_heavy || suspect.requests <= FLOOD_REQUESTS_MIN {
             continue;
         }
-        if was_flood && may_have_changed(demand, key, suspect) {
+        let is_costlier = suspect.kind == SuspectKind::SlowedUrl
+            && (was_flood || 2.0 * suspect.load > load && demand.has_slowed_alone(key, now_micros));
+        if is_costlier || was_flood && may_have_changed(demand, key, suspect) {
             floods.insert(key, suspect);
         } else if key.is_client() {
             if is_flooding_client(demand, suspect, suspects, factor) {
