@@ -484,7 +484,8 @@ impl ActiveLimit {
             self.prolong(now);
         }
         // The slow requests of a flood can prevent the proof, but it must not be released.
-        let is_ending = now + REPORT_INTERVAL >= self.deadline && !self.is_shared();
+        let may_end = !self.is_shared() || self.traffic.fills(self.windows.len(), now);
+        let is_ending = may_end && now + REPORT_INTERVAL >= self.deadline;
         if is_ending && !self.is_proved() && self.has_response() && self.blames_flood(now) {
             self.begin_limiting(now);
         }
