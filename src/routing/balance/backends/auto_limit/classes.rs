@@ -120,6 +120,7 @@ impl LimitedClasses {
     pub(super) fn may_bypass_queue(&self, class: UrlClass, took: Duration, now: Duration) -> bool {
         let is_too_quick =
             took.as_millis() < WORK_MILLIS_MIN.into() && 4 * took < self.evidence.work;
+        // A poll may need no worker, so the requests that it has overtaken can still be queued.
         let is_poll = self.may_be_poll(class)
             && (!self.reliable.contains(class) || 2 * took < self.usual_or_max(class));
         is_too_quick || is_poll || self.bypassing(now).contains(class)

@@ -2,6 +2,18 @@
 //!
 //! Slow responses refute nothing during a flood, because the end of the limit would release it.
 //! With the usual traffic, they show that the backends have become slower.
+//!
+//! | rule | without it, in the simulator |
+//! |---|---|
+//! | a surge needs only short blocks of evidence | a flood at one backend of a hash lasts minutes |
+//! | it freezes the usual time of its class | a slowly growing queue becomes usual |
+//! | a drain that a flood has left can be refuted | a crawler in a slowdown leaves 1 %, not 45 |
+//! | no base rises while a flood fills the backends | if they share their CPU, 2 of 8 runs relapse |
+//! | and a shared drain then ends in a limit | 2 of 70 such floods are released |
+//! | a wait for a cap prolongs the limit | a flood that leaves at once outlasts it |
+//!
+//! Rejected: starting on a surge and a constant delay, which cost up to 28 points if a crawler met
+//! a slowdown.
 
 use std::time::Duration;
 
