@@ -17,7 +17,7 @@ use super::detector::Evidence;
 use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
 use super::proof::{Proof, VERDICT_LENGTH};
 use super::state::Conclusion;
-use super::traffic::TrafficTimes;
+use super::traffic::{TrafficSample, TrafficTimes};
 use super::window::{PendingRequest, SentRequest, Window};
 use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
 use crate::backends::queue::caps::{BackendPressure, Restraint};
@@ -470,13 +470,12 @@ impl ActiveLimit {
         }
     }
 
-    /// Records how the traffic compares with that before the limit, and whether requests are held up.
-    pub(super) fn note_traffic(&mut self, traffic: TrafficLevel, has_queue: bool, now: Duration) {
+    pub(super) fn note_traffic(&mut self, traffic: TrafficSample, now: Duration) {
         if self.phase == LimitPhase::Testing {
             return;
         }
-        self.traffic.record(traffic, has_queue, now);
-        let TrafficLevel::Flooded(classes, _) = traffic else {
+        self.traffic.record(traffic, self.others.is_some(), now);
+        let TrafficLevel::Flooded(classes, _) = traffic.level else {
             return;
         };
         self.classes.set_flooded(classes);

@@ -413,7 +413,11 @@ impl Detector {
         if self.block.len() < 8 * BLOCK_LENGTH {
             self.block.push((delay, class));
         }
-        if !self.is_enough(self.block.len(), self.block_began, now) {
+        // A short block can rise by chance, which does little harm once all clients give up.
+        let patience = self.lost.iter().map(|lost| lost.waited).max();
+        let loses_all = patience.is_some_and(|patience| delay > patience);
+        let length = self.block.len();
+        if !self.is_enough(length, self.block_began, now) || length < BLOCK_LENGTH && !loses_all {
             return;
         }
         self.block.sort_unstable();

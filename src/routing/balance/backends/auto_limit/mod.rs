@@ -37,13 +37,13 @@ use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX};
 use self::detector::Evidence;
 pub use self::peers::{LimitNeed, LimitReport};
 use self::state::{Conclusion, LimitState, SlotEnd};
+use self::traffic::TrafficSample;
 use self::window::SentRequest;
 use super::attempt::AbandonedWork;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, GroupHistory, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
 use super::queue::caps::BackendPressure;
-use super::queue::causes::TrafficLevel;
 use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
@@ -194,6 +194,7 @@ impl AutoLimit {
             let active =
                 ActiveLimit::resume(evidence, ClassSet::from_bits(classes), size, state.now());
             state.activate(active);
+            state.log_start(group);
         });
     }
 
@@ -265,21 +266,21 @@ impl AutoLimit {
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
         let restraint = self.queue.restraint();
-        let mut traffic = self.queue.traffic();
-        // The backends may still work on the requests that a flood has abandoned.
-        if let TrafficLevel::Flooded(_, in_flight) = &mut traffic {
-            *in_flight += self.measured.load(Relaxed);
-        }
         let congestion = self.queue.congestion(now_micros);
         // Requests that wait for a cap show nothing about the windows. A flood that leaves at once
         // lets the queue run empty now and then.
         let has_caps = self.queue.has_caps();
         let is_congested = !has_caps
             && congestion.is_some_and(|queue| queue.lasted >= IDLE_MAX || queue.is_newest_first);
+        let traffic = TrafficSample {
+            level: self.queue.traffic(),
+            has_queue: congestion.is_some() || is_awaited && has_caps,
+            abandoned: self.measured.load(Relaxed),
+        };
         self.change(now_micros, |state| {
             let now = state.now();
             let active = state.active_mut()?;
-            active.note_traffic(traffic, congestion.is_some() || is_awaited && has_caps, now);
+            active.note_traffic(traffic, now);
             if let Some(restraint) = restraint {
                 active.note_restraint(restraint, now);
             }

@@ -343,7 +343,7 @@ impl LimitState {
         }
     }
 
-    fn log_start(&mut self, group: &Group) {
+    pub(super) fn log_start(&mut self, group: &Group) {
         if let Some(active) = &self.active
             && active.phase() != LimitPhase::Testing
             && self.logged_as.is_none()

@@ -1,24 +1,34 @@
 //! What the amount of traffic means for an active limit.
 //!
-//! Slow responses refute nothing during a flood, because the end of the limit would release it.
+//! Slow responses do not refute a proved limit during a flood, because its end would release that.
 //! With the usual traffic, they show that the backends have become slower.
 //!
 //! | rule | without it, in the simulator |
 //! |---|---|
-//! | a surge needs only short blocks of evidence | a flood at one backend of a hash lasts minutes |
-//! | it freezes the usual time of its class | a slowly growing queue becomes usual |
+//! | a surge needs only short blocks of evidence | with a hash, it can start minutes late |
 //! | a drain that a flood has left can be refuted | a crawler in a slowdown leaves 1 %, not 45 |
-//! | no base rises while a flood fills the backends | if they share their CPU, 2 of 8 runs relapse |
+//! | no base rises while a flood fills the backends | with shared CPUs, 2 of 8 runs relapse |
 //! | and a shared drain then ends in a limit | 2 of 70 such floods are released |
 //! | a wait for a cap prolongs the limit | a flood that leaves at once outlasts it |
 //!
 //! Rejected: starting on a surge and a constant delay, which cost up to 28 points if a crawler met
-//! a slowdown.
+//! a slowdown; and refuting a proved limit after a minute without a usual response time, which
+//! released 11 of 120 floods at backends that had become a little slower. Keeping the usual time of
+//! a class during its surge cost more in slowdowns than it gained in floods.
 
 use std::time::Duration;
 
 use super::active::{DRAIN_MAX, IDLE_MAX, SMALL_SIZE};
 use crate::backends::queue::causes::TrafficLevel;
+
+#[derive(Clone, Copy)]
+pub(super) struct TrafficSample {
+    pub(super) level: TrafficLevel,
+    /// True if requests wait for a cap, or more than briefly.
+    pub(super) has_queue: bool,
+    /// The requests whose clients have left, and on which the backends may still work.
+    pub(super) abandoned: u32,
+}
 
 pub(super) struct TrafficTimes {
     /// Until when the latest flood counts.
@@ -28,7 +38,7 @@ pub(super) struct TrafficTimes {
     /// When the traffic was last recorded, and when it last differed from the usual.
     recorded: Duration,
     unusual: Duration,
-    /// When requests last waited for a cap, or more than briefly.
+    /// When a sample last had a queue.
     waited: Duration,
 }
 
@@ -43,17 +53,18 @@ impl TrafficTimes {
         }
     }
 
-    pub(super) fn record(&mut self, level: TrafficLevel, has_queue: bool, now: Duration) {
+    /// Unless the limit `covers_all` backends, the requests in flight may be at the others.
+    pub(super) fn record(&mut self, sample: TrafficSample, covers_all: bool, now: Duration) {
         self.recorded = now;
-        if has_queue {
+        if sample.has_queue {
             self.waited = now;
         }
-        if level != TrafficLevel::Usual {
+        if sample.level != TrafficLevel::Usual {
             self.unusual = now;
         }
-        if let TrafficLevel::Flooded(_, in_flight) = level {
-            self.flood_in_flight = in_flight;
+        if let TrafficLevel::Flooded(_, in_flight) = sample.level {
             self.flood_end = now + IDLE_MAX;
+            self.flood_in_flight = sample.abandoned + if covers_all { in_flight } else { 0 };
         }
     }
 

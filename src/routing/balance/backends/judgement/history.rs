@@ -161,7 +161,7 @@ impl GroupHistory {
     }
 
     /// Reports whether a class has far more requests than usual.
-    pub(super) fn is_surging(&self, class: UrlClass, now: MilliStamp) -> bool {
+    fn is_surging(&self, class: UrlClass, now: MilliStamp) -> bool {
         let seconds = self.0.rate_time.seconds();
         seconds.is_some_and(|seconds| self.class(class).rate.is_surging(seconds, now))
     }
@@ -209,7 +209,7 @@ impl GroupHistory {
             };
             class.end_sample(now, result);
         }
-        class.observe_time(micros, || false, now);
+        class.observe_time(micros, false, now);
     }
 
     pub(crate) fn note_abandoned_login(&self, class: UrlClass, now_micros: u64) {

@@ -196,11 +196,7 @@ impl AttemptProgress {
             self.note_wait(group, Some(pace), now);
         }
         self.end_wait(group, index);
-        let may_be_queued = || {
-            group.has_auto_limit()
-                && (group.auto_limit().is_crowded()
-                    || group.history().is_surging(self.profile.class, now))
-        };
+        let may_be_queued = group.auto_limit().is_crowded() && group.has_auto_limit();
         class.observe_time(micros, may_be_queued, now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);

@@ -375,17 +375,11 @@ impl ClassHistory {
     }
 
     /// Records the time to the head of a good response. If it `may_be_queued` behind the requests
-    /// of other nodes or of a flood, a known usual time stays as it is, or that queue would become
-    /// usual.
+    /// of other nodes, a known usual time stays as it is, or their queue would become usual.
     #[inline]
-    pub(super) fn observe_time(
-        &self,
-        micros: u64,
-        may_be_queued: impl FnOnce() -> bool,
-        now: MilliStamp,
-    ) {
+    pub(super) fn observe_time(&self, micros: u64, may_be_queued: bool, now: MilliStamp) {
         if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {
-            self.update_usual((micros as f32 / 1000.0).max(1.0), may_be_queued(), now);
+            self.update_usual((micros as f32 / 1000.0).max(1.0), may_be_queued, now);
         }
     }
 

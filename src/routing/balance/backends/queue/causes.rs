@@ -22,7 +22,7 @@
 //! | nor is the main page | it is paused in a slowdown, which costs 10 to 35 points |
 //! | nor any unchanged URL beside a flood | a page of one second is paused, and gets 13 to 29 % |
 //! | [`floods`] are causes | a flood of mixed requests gets slow pages paused |
-//! | even before their work is known | with a hash, the pages of idle backends are paused for 45 s |
+//! | even before their work is known | with a hash, all pages are paused for 45 s |
 //! | so is a URL that has turned costly | it refutes the limit in 8 of 70 runs |
 //! | a few heavy clients stand for their URL | five clients on the main page cost 25 points |
 //! | a busy client of a usual URL is no cause | a NAT router is paused for a minute in a slowdown |
