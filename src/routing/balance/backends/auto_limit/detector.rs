@@ -17,7 +17,7 @@ use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after
 const BLOCK_LENGTH: usize = 8;
 const BLOCK_TIME: Duration = Duration::from_millis(500);
 
-/// During a surge of requests, this many are enough if no more arrive in this time. A flood can
+/// During a surge of requests, this many are enough if they span this time. A flood can
 /// leave a quiet node, or the backend of a hash, only a few responses before it has none.
 const SHORT_BLOCK_LENGTH: usize = 3;
 const SHORT_BLOCK_TIME: Duration = Duration::from_secs(2);

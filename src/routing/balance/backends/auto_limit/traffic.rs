@@ -13,7 +13,7 @@
 //!
 //! Rejected: starting on a surge and a constant delay, which cost up to 28 points if a crawler met
 //! a slowdown; and refuting a proved limit after a minute without a usual response time, which
-//! released 11 of 120 floods at backends that had become a little slower. Keeping the usual time of
+//! released 11 of 121 floods at backends that had become a little slower. Keeping the usual time of
 //! a class during its surge cost more in slowdowns than it gained in floods.
 
 use std::time::Duration;

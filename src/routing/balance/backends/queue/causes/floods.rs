@@ -52,9 +52,10 @@ pub(super) fn find(
         if !is_heavy || suspect.requests <= FLOOD_REQUESTS_MIN {
             continue;
         }
-        // A costlier class is harmless once nearly all of its requests get through.
+        // A costlier class is harmless once nearly all of its requests get through, or they cease.
         let is_costlier = suspect.kind == SuspectKind::SlowedUrl
             && suspect.requests >= SURGE_END_FACTOR * suspect.ended
+            && !demand.is_waning(suspect.demand)
             && (was_flood || 2.0 * suspect.load > load && demand.has_slowed_alone(key, now_micros));
         if is_costlier || was_flood && may_have_changed(demand, key, suspect) {
             floods.insert(key, suspect);
