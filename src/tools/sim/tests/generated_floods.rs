@@ -133,7 +133,9 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
     let seeds = match number("WEIR_SEED") {
         Some(first) => (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect(),
-        None => vec![25, 27, 187, 251, 269, 402, 527, 579, 30300, 30464, 31177],
+        None => vec![
+            25, 27, 187, 251, 269, 402, 527, 579, 600, 664, 30300, 30464, 31177,
+        ],
     };
     let mut report = String::new();
     for seed in seeds {
