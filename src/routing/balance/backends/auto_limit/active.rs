@@ -1,16 +1,15 @@
 //! The active limit, from the evidence of a queue until it is refuted or no longer needed.
 //!
-//! From the first response until the queue is proved, the limit has a deadline that only a long
-//! backlog extends, while it shrinks. After that, a window stays small only while responses are
-//! later than those of a backend without a queue.
+//! From the first response that reaches its client until the queue is proved, the limit has a
+//! deadline that only a long backlog extends, while it shrinks. After that, a window stays small
+//! only while responses are later than those of a backend without a queue.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
+use super::ResponseWait;
 use super::class_times::ClassTimes;
 use super::classes::LimitedClasses;
 use super::detector::Evidence;
@@ -18,9 +17,10 @@ use super::peers::{LimitNeed, NODES_MAX, PeerLimits, REPORT_INTERVAL};
 use super::proof::{Proof, VERDICT_LENGTH};
 use super::state::Conclusion;
 use super::traffic::{TrafficSample, TrafficTimes};
-use super::window::{PendingRequest, SentRequest, Window};
+use super::window::{PendingRequest, SentRequest};
+use super::windows::BackendWindows;
 use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, late_after};
-use crate::backends::queue::caps::{BackendPressure, Restraint};
+use crate::backends::queue::caps::{BackendPressure, ClientLoss, Restraint};
 use crate::backends::queue::causes::TrafficLevel;
 use crate::backends::queue::demand::WorkSample;
 
@@ -37,7 +37,7 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(5);
 /// It lasts this long after slow requests have held up others. A flood of those needs many seconds
 /// to fill the backends again, and no request waits in the meantime. Brief waits count for as long,
 /// because a small window causes them even without an overload.
-const HARM_MEMORY: Duration = Duration::from_secs(25);
+pub(super) const HARM_MEMORY: Duration = Duration::from_secs(25);
 
 /// Even a tolerable delay counts after this time, because only its end shows that it was a queue.
 const LASTING_DELAY: Duration = Duration::from_secs(5);
@@ -48,12 +48,6 @@ const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// A class is far slower than another if its requests take this many times as long.
 const FAR_SLOWER: u32 = 3;
 
-/// Windows of this mean size can hardly shrink any further.
-pub(super) const SMALL_SIZE: usize = 3;
-
-/// The size of a window at the proof.
-const INITIAL_SIZE: f32 = 2.0;
-
 pub(super) struct ActiveLimit {
     evidence: Evidence,
     phase: LimitPhase,
@@ -62,11 +56,7 @@ pub(super) struct ActiveLimit {
     /// When the waits were last more than brief.
     congested: Duration,
     classes: LimitedClasses,
-    windows: BTreeMap<BackendSlot, Window>,
-    /// The window with which every other backend begins. `None` if those are not limited.
-    others: Option<Window>,
-    /// The backends that have lost their windows, because they are slow without a queue.
-    released: BTreeSet<BackendSlot>,
+    windows: BackendWindows,
     /// The number of the newest request.
     newest: u64,
     proof: Proof,
@@ -86,8 +76,10 @@ impl ActiveLimit {
     ) -> ActiveLimit {
         let usual: [_; CLASSES] = std::array::from_fn(|index| usual_time((index as u64).into()));
         // The delay would have made the others late, so until it does, they bypass the queue.
+        // Starvation makes a drain free only for the classes that are late.
+        let may_wait = evidence.has_grown || !evidence.is_starved;
         let may_hide_delay = |class: &UrlClass| {
-            usual[class.index()].is_none_or(|usual| late_after(usual) > evidence.delay)
+            usual[class.index()].is_none_or(|usual| may_wait && late_after(usual) > evidence.delay)
         };
         let slow = ClassSet::ALL.iter().filter(may_hide_delay).collect();
         let times = usual.map(|usual| ClassTimes::new(usual, now));
@@ -98,9 +90,7 @@ impl ActiveLimit {
             deadline: now + DRAIN_MAX,
             congested: now,
             classes: LimitedClasses::new(evidence.bypassing.union(slow), times, evidence),
-            windows: BTreeMap::new(),
-            others: None,
-            released: BTreeSet::new(),
+            windows: BackendWindows::default(),
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
             proof: Proof::default(),
@@ -108,7 +98,7 @@ impl ActiveLimit {
             peers: 0,
         };
         active.classes.set_bypassing(evidence.bypassing, now);
-        active.cover(backend);
+        active.windows.cover(backend);
         active
     }
 
@@ -122,7 +112,7 @@ impl ActiveLimit {
         let times = [ClassTimes::new(None, now); CLASSES];
         ActiveLimit {
             classes: LimitedClasses::new(classes, times, evidence),
-            others: Some(Window::resume(size)),
+            windows: BackendWindows::resume(size),
             deadline: now + IDLE_MAX,
             ..ActiveLimit::new(evidence, LimitPhase::Limiting, None, |_| None, now)
         }
@@ -180,15 +170,16 @@ impl ActiveLimit {
 
     /// Returns the state of the backends, if caps are needed. Before the proof, that is the case
     /// only in a cluster, where one slow request from each node can prevent the drain.
-    pub(super) fn pressure(&self, now: Duration) -> Option<BackendPressure> {
+    pub(super) fn pressure(&self, loss: ClientLoss, now: Duration) -> Option<BackendPressure> {
         let is_delayed = self.is_shared_drain() || self.is_delayed(now);
         let reference = self.classes.reference_times(now);
         (self.is_proved() || is_delayed).then_some(BackendPressure {
             is_late: reference.is_some_and(|times| times.is_too_late(now)),
             is_delayed,
+            loss,
             patience: self.evidence.patience,
-            backends: self.windows.len() as u32,
-            has_small_windows: self.is_proved() && self.has_small_windows(),
+            backends: self.windows.count() as u32,
+            has_small_windows: self.is_proved() && self.windows.are_small(),
         })
     }
 
@@ -200,7 +191,7 @@ impl ActiveLimit {
         now: Duration,
     ) -> WorkSample {
         let times = self.classes[request.class];
-        let window = self.windows.get_mut(&request.backend);
+        let window = self.windows.get_mut(request.backend);
         let overtaken = window.map(|window| window.take_overtaken_time(request.number, now));
         WorkSample {
             took: took.unwrap_or(now.saturating_sub(request.sent)),
@@ -211,49 +202,29 @@ impl ActiveLimit {
                 times.usual()
             },
             has_response: took.is_some(),
+            is_unqueued: self.classes.is_unqueued(request.class),
             was_behind_backlog: request.is_behind_backlog,
         }
     }
 
     /// Returns the sum of the windows of these backends.
     pub(super) fn size(&self, backends: impl Iterator<Item = BackendSlot>) -> usize {
-        let windows = backends.filter_map(|backend| self.windows.get(&backend));
+        let windows = backends.filter_map(|backend| self.windows.get(backend));
         windows.map(|window| window.size(self.is_proved())).sum()
+    }
+
+    pub(super) fn windows(&self) -> &BackendWindows {
+        &self.windows
     }
 
     /// Applies the limit to one more backend, or to all.
     pub(super) fn cover(&mut self, backend: Option<BackendSlot>) {
-        match backend {
-            Some(backend) => {
-                _ = self
-                    .windows
-                    .entry(backend)
-                    .or_insert(Window::new(INITIAL_SIZE))
-            }
-            None => _ = self.others.get_or_insert(Window::new(INITIAL_SIZE)),
-        }
+        self.windows.cover(backend);
     }
 
-    /// Ends the limit for one backend of a group with affinity, if it has become slower. The others
-    /// keep the base times low, so its window would never grow. Returns true if it has done so.
+    /// Returns true if it has ended the limit for a backend that has become slower.
     pub(super) fn release_if_slower(&mut self, backend: BackendSlot, now: Duration) -> bool {
-        let window = self.windows.get(&backend);
-        let is_slower = self.others.is_none()
-            && window.is_some_and(|one| one.is_in_vain(now))
-            && !self.traffic.is_flooded(now);
-        if is_slower {
-            self.windows.remove(&backend);
-            self.released.insert(backend);
-        }
-        is_slower
-    }
-
-    pub(super) fn has_windows(&self) -> bool {
-        !self.windows.is_empty()
-    }
-
-    pub(super) fn has_released(&self, backend: BackendSlot) -> bool {
-        self.released.contains(&backend)
+        !self.traffic.is_flooded(now) && self.windows.release_if_slower(backend, now)
     }
 
     pub(super) fn classes_mut(&mut self) -> &mut LimitedClasses {
@@ -271,17 +242,12 @@ impl ActiveLimit {
 
     /// Reports whether a backend is the one that a test compares with the others.
     pub(super) fn tests(&self, backend: BackendSlot) -> bool {
-        self.phase == LimitPhase::Testing && self.covers(backend)
-    }
-
-    /// Reports whether a backend may still work on the requests from before the limit.
-    pub(super) fn is_draining(&self, backend: BackendSlot) -> bool {
-        self.covers(backend) && !self.windows.get(&backend).is_some_and(Window::is_drained)
+        self.phase == LimitPhase::Testing && self.windows.covers(backend)
     }
 
     /// Reports whether a backlog is the likely reason if a backend is silent while others respond.
     pub(super) fn has_backlog(&self, backend: BackendSlot, now: Duration) -> bool {
-        (self.phase == LimitPhase::Testing || self.is_draining(backend))
+        (self.phase == LimitPhase::Testing || self.windows.is_draining(backend))
             && now < self.began + DRAIN_MAX
     }
 
@@ -289,7 +255,8 @@ impl ActiveLimit {
         let can_show_queue =
             || self.classes.all().contains(class) && self.quick_time(class).is_some();
         // One slow request from each node of a cluster could keep the backend from draining.
-        let has_joined = self.evidence.is_from_peer && !self.is_proved() && self.covers(backend);
+        let has_joined =
+            self.evidence.is_from_peer && !self.is_proved() && self.windows.covers(backend);
         let is_reserved = self.tests(backend) || has_joined;
         (!is_reserved || can_show_queue())
             && (self.room(backend, now) > 0 || self.would_overtake(backend, class, now))
@@ -297,15 +264,12 @@ impl ActiveLimit {
 
     /// Returns how many more requests a backend may get, or 1 if it has no window.
     pub(super) fn room(&self, backend: BackendSlot, now: Duration) -> usize {
-        let window = self.windows.get(&backend);
+        let window = self.windows.get(backend);
         window.map_or(1, |window| window.room(self.is_proved(), now))
     }
 
     pub(super) fn total_room(&self, now: Duration) -> usize {
-        let windows = self.windows.values();
-        windows
-            .map(|window| window.room(self.is_proved(), now))
-            .sum()
+        self.windows.total_room(self.is_proved(), now)
     }
 
     /// Counts a request. Returns `None` if the limit does not apply to it.
@@ -329,16 +293,13 @@ impl ActiveLimit {
         let is_risky = may_be_poll || !is_proved || self.is_delayed(now);
         let nodes = if is_risky { self.peers + 1 } else { 1 };
         // Nodes that have only joined a drain are not counted, and have not seen its delay.
-        let spacing = if self.is_shared_drain() && self.is_draining(backend) {
+        let spacing = if self.is_shared_drain() && self.windows.is_draining(backend) {
             let delay = self.evidence.delay.max(now.saturating_sub(self.began));
             (delay / 2).clamp(PROBE_INTERVAL_MIN, NODES_MAX * PROBE_INTERVAL_MIN)
         } else {
             (self.evidence.delay / 2).clamp(PROBE_INTERVAL_MIN, nodes * PROBE_INTERVAL_MIN)
         };
-        let window = match self.windows.entry(backend) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(self.others.clone()?),
-        };
+        let window = self.windows.open(backend)?;
         // Before the proof, only a few probes can be ahead of it.
         let is_first = window.is_empty();
         let met_no_queue = window.is_drained() && (is_first || !is_proved);
@@ -350,7 +311,7 @@ impl ActiveLimit {
         };
         window.push(pending, is_proved, now);
         if !is_first {
-            self.await_first_response(backend, now);
+            self.extend_drain(backend, now);
         }
         let request = SentRequest {
             backend,
@@ -358,7 +319,7 @@ impl ActiveLimit {
             number: self.newest,
             met_no_queue,
             sent: now,
-            is_behind_backlog: self.is_draining(backend) || self.is_delayed(now),
+            is_behind_backlog: self.windows.is_draining(backend) || self.is_delayed(now),
         };
         if met_no_queue && let Some(time) = self.quick_time(class) {
             // Other nodes may have begun to drain later, so their backlog needs more time.
@@ -374,7 +335,7 @@ impl ActiveLimit {
 
     /// Records that a request has ended without a response that needed a worker.
     pub(super) fn withdraw(&mut self, request: SentRequest, now: Duration) {
-        if let Some(window) = self.windows.get_mut(&request.backend) {
+        if let Some(window) = self.windows.get_mut(request.backend) {
             window.withdraw(request.number);
         }
         self.proof.end_check(request, now);
@@ -384,18 +345,19 @@ impl ActiveLimit {
         if request.number <= self.began.as_nanos() as u64 {
             return;
         }
-        let window = self.windows.get(&request.backend);
-        if self.classes.may_bypass_queue(request.class, took, now)
-            && !window.is_some_and(|window| window.is_next(request.number))
+        let window = self.windows.get(request.backend);
+        let is_next = window.is_some_and(|window| window.is_next(request.number));
+        if self.classes.is_unqueued(request.class)
+            || self.classes.may_bypass_queue(request.class, took, now) && !is_next
         {
             return self.withdraw(request, now);
         }
         let usual = self.classes[request.class].usual();
         let is_prompt = usual.is_some_and(|usual| took <= late_after(usual));
         if !self.is_proved() {
-            if !self.has_response() {
+            if !self.windows.has_response() {
                 // Silent backends that have no backlog had only hung, and have recovered.
-                if is_prompt && self.phase == LimitPhase::Draining && !self.evidence.has_grown {
+                if is_prompt && self.phase == LimitPhase::Draining && !self.evidence.needs_drain() {
                     self.phase = LimitPhase::Limiting;
                     return self.cancel();
                 }
@@ -404,10 +366,10 @@ impl ActiveLimit {
             }
             let is_shrinking = took > PROOF_TIME_MIN && self.proof.note_backlog(took);
             // Other nodes may have begun later, and their slow requests have yet to get pauses.
-            if is_shrinking || self.is_shared_drain() && self.is_draining(request.backend) {
+            if is_shrinking || self.is_shared_drain() && self.windows.is_draining(request.backend) {
                 self.deadline = self.deadline.max(now + DRAIN_MAX.min(4 * took));
             }
-            if self.is_draining(request.backend)
+            if (self.windows.is_draining(request.backend) || self.is_free())
                 && self.quick_time(request.class).is_some()
                 && let Some(usual) = usual
             {
@@ -431,6 +393,25 @@ impl ActiveLimit {
         self.adjust(request, took, now);
     }
 
+    /// Records that the response to a request has reached its client.
+    pub(super) fn note_served(&mut self, request: SentRequest) {
+        if request.number > self.began.as_nanos() as u64 {
+            self.proof.note_served();
+        }
+    }
+
+    /// Records a response whose client has left. A backend that shares its CPU responds to checks
+    /// long before it has finished the costly requests of its backlog, so those have met a queue.
+    pub(super) fn note_wasted_response(&mut self, sample: &ResponseWait, now: Duration) {
+        let is_backlog = now < self.began + sample.took
+            && sample.took > FAR_SLOWER * self.evidence.delay
+            && !self.classes.may_be_poll(sample.class);
+        if is_backlog && self.phase == LimitPhase::Draining && self.windows.covers(sample.backend) {
+            self.proof.forget_checks();
+            self.deadline = self.deadline.max(now + PROOF_TIME_MIN);
+        }
+    }
+
     /// Compares the backend of a test with the others, whose newest late request was sent at
     /// `late_sent`. The test succeeds if it was quick while they were late, and is pointless once
     /// they respond promptly.
@@ -449,6 +430,9 @@ impl ActiveLimit {
 
     /// Records that a request waits for the limit, and whether the queue is full or never empties.
     pub(super) fn note_waiting(&mut self, is_congested: bool, now: Duration) {
+        if self.is_free() {
+            self.deadline = self.deadline.max(now + IDLE_MAX);
+        }
         if is_congested {
             self.congested = now;
         }
@@ -474,7 +458,7 @@ impl ActiveLimit {
         if self.phase == LimitPhase::Testing {
             return;
         }
-        self.traffic.record(traffic, self.others.is_some(), now);
+        self.traffic.record(traffic, self.windows.covers_all(), now);
         let TrafficLevel::Flooded(classes, _) = traffic.level else {
             return;
         };
@@ -483,9 +467,9 @@ impl ActiveLimit {
             self.prolong(now);
         }
         // The slow requests of a flood can prevent the proof, but it must not be released.
-        let may_end = !self.is_shared() || self.traffic.fills(self.windows.len(), now);
+        let may_end = !self.is_shared() || self.traffic.fills(self.windows.count(), now);
         let is_ending = may_end && now + REPORT_INTERVAL >= self.deadline;
-        if is_ending && !self.is_proved() && self.has_response() && self.blames_flood(now) {
+        if is_ending && !self.is_proved() && self.windows.has_response() && self.blames_flood(now) {
             self.begin_limiting(now);
         }
     }
@@ -493,7 +477,7 @@ impl ActiveLimit {
     /// Counts a lost client as a brief wait, because a backend can be full before its window is.
     pub(super) fn note_lost_client(&mut self, backend: BackendSlot, now: Duration) {
         self.note_waiting(false, now);
-        self.await_first_response(backend, now);
+        self.extend_drain(backend, now);
     }
 
     /// Takes note of the reports of the other nodes. One that has the proof fills the backends
@@ -520,7 +504,7 @@ impl ActiveLimit {
     /// Reports whether other nodes need the limit too, and leave only small windows to this one.
     /// Larger ones can still shrink, so the rules for many nodes would only do harm.
     pub(super) fn is_crowded(&self) -> bool {
-        self.is_shared() && self.has_small_windows()
+        self.is_shared() && self.windows.are_small()
     }
 
     /// Reports whether its responses confirm another node that has found the backends slower.
@@ -535,7 +519,8 @@ impl ActiveLimit {
     pub(super) fn relapse_delay(&self, conclusion: Conclusion, now: Duration) -> Option<Duration> {
         let reference = self.classes.reference_times(now);
         let has_slowed = reference.is_some_and(ClassTimes::has_slowed);
-        let has_cured_queue = self.evidence.has_grown && !has_slowed && self.released.is_empty();
+        let has_cured_queue =
+            self.evidence.has_grown && !has_slowed && !self.windows.has_released_any();
         match conclusion {
             Conclusion::Recovered => has_cured_queue.then_some(Duration::ZERO),
             Conclusion::Refuted => Some(2 * reference?.least_delay()?),
@@ -551,7 +536,8 @@ impl ActiveLimit {
     pub(super) fn conclusion(&self, now: Duration) -> Option<Conclusion> {
         // A node that left alone would release its flood, and the others could prove nothing.
         let follows = self.is_shared() && self.phase != LimitPhase::Testing;
-        let is_expired = now >= self.deadline && !follows;
+        let has_lost_cause = self.is_proved() && self.traffic.has_flood_ended();
+        let is_expired = now >= self.deadline && !follows || has_lost_cause;
         if self.is_refuted(now) && !self.is_shared_drain() || is_expired && !self.is_proved() {
             Some(Conclusion::Refuted)
         } else {
@@ -563,10 +549,16 @@ impl ActiveLimit {
         self.phase == LimitPhase::Limiting
     }
 
-    /// Lets the backends drain for longer while none has responded. Releasing the waiting requests
-    /// would serve nobody, and add to the backlog.
-    fn await_first_response(&mut self, backend: BackendSlot, now: Duration) {
-        if self.phase == LimitPhase::Draining && self.covers(backend) && !self.has_response() {
+    /// Reports whether it drains the backends, and they have served no client since. Then the
+    /// waiting requests would be lost anyway, and only add to the backlog.
+    fn is_free(&self) -> bool {
+        self.phase == LimitPhase::Draining && !self.proof.has_served()
+    }
+
+    /// Lets the backends drain for longer while they have a backlog, or serve nobody.
+    fn extend_drain(&mut self, backend: BackendSlot, now: Duration) {
+        let is_silent = self.phase == LimitPhase::Draining && !self.windows.has_response();
+        if self.windows.covers(backend) && (is_silent || self.is_free()) {
             self.deadline = now + DRAIN_MAX;
         }
     }
@@ -585,11 +577,6 @@ impl ActiveLimit {
         self.peers > 0
     }
 
-    fn has_small_windows(&self) -> bool {
-        let sizes = self.windows.values().map(|window| window.size(true));
-        sizes.sum::<usize>() <= SMALL_SIZE * self.windows.len()
-    }
-
     fn is_shared_drain(&self) -> bool {
         self.is_shared() && self.phase == LimitPhase::Draining
     }
@@ -597,7 +584,7 @@ impl ActiveLimit {
     /// Reports whether a response would acknowledge the requests in a window long before they end.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
         let expected = self.classes[class].expected();
-        let both = self.windows.get(&backend).zip(expected);
+        let both = self.windows.get(backend).zip(expected);
         self.phase != LimitPhase::Testing
             && !self.classes[class].has_stale_base(now)
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
@@ -631,14 +618,6 @@ impl ActiveLimit {
             && self.classes[class].may_have_foreign_queue(is_tolerable, now)
     }
 
-    fn has_response(&self) -> bool {
-        self.windows.values().any(Window::is_drained)
-    }
-
-    fn covers(&self, backend: BackendSlot) -> bool {
-        self.others.is_some() || self.windows.contains_key(&backend)
-    }
-
     /// The slow checks must be of several classes if several were late, because one that has become
     /// slow by itself may be what fills the backends.
     fn is_refuted(&self, now: Duration) -> bool {
@@ -654,7 +633,7 @@ impl ActiveLimit {
             let slow = self.proof.slow_checks(now);
             slow.filter(|class| !self.blames_other_nodes(*class, false, now))
         };
-        if checks().count() < VERDICT_LENGTH || self.blames_flood(now) {
+        if checks().count() < VERDICT_LENGTH || self.is_free() || self.blames_flood(now) {
             return false;
         }
         let slow: ClassSet = checks().collect();
@@ -673,7 +652,7 @@ impl ActiveLimit {
             .reference_times(now)
             .and_then(ClassTimes::least_delay);
         let is_in_vain =
-            least > Some(self.evidence.delay / 4) && !self.traffic.fills(self.windows.len(), now);
+            least > Some(self.evidence.delay / 4) && !self.traffic.fills(self.windows.count(), now);
         self.traffic.is_flooded(now) && (!is_in_vain || self.is_proved() || self.is_shared())
     }
 
@@ -689,8 +668,8 @@ impl ActiveLimit {
         let is_delayed = self.is_delayed(now);
         let is_tolerable = self.is_tolerable(request.class, took);
         let may_be_queued = self.blames_other_nodes(request.class, is_tolerable, now)
-            || self.traffic.fills(self.windows.len(), now);
-        let Some(window) = self.windows.get_mut(&request.backend) else {
+            || self.traffic.fills(self.windows.count(), now);
+        let Some(window) = self.windows.get_mut(request.backend) else {
             return;
         };
         let Some(acknowledgement) = window.acknowledge(request.number, now) else {

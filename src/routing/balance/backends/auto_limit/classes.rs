@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::active::DRAIN_MAX;
 use super::class_times::ClassTimes;
-use super::detector::Evidence;
+use super::detector::{BLOCK_LENGTH, Detector, Evidence};
 use super::window::SentRequest;
 use crate::backends::judgement::{
     CLASSES, ClassSet, POLL_MILLIS_MIN, UrlClass, WORK_MILLIS_MIN, late_after,
@@ -31,6 +31,8 @@ pub(super) struct LimitedClasses {
     /// Their responses acknowledge no earlier request.
     bypassing: ClassSet,
     bypassing_end: Duration,
+    /// Those that have overtaken a quicker class in the queue, such as short polls.
+    unqueued: ClassSet,
     /// Those of the latest flood, which can choose their response times.
     flooded: ClassSet,
     times: [ClassTimes; CLASSES],
@@ -48,6 +50,7 @@ impl LimitedClasses {
             reliable: ClassSet::ALL,
             bypassing: ClassSet::default(),
             bypassing_end: Duration::ZERO,
+            unqueued: ClassSet::default(),
             flooded: ClassSet::default(),
             times,
             longest: BTreeMap::new(),
@@ -114,6 +117,26 @@ impl LimitedClasses {
         if is_telling && self[class].take_recovery() {
             self.set_bypassing(known.union(others), now);
         }
+    }
+
+    /// Takes note of the classes that have overtaken others. A queue delays slow requests as much
+    /// as quick ones, so a slower class needs no worker. That holds until it stays late itself.
+    pub(super) fn note_overtaking(&mut self, detector: &Detector) {
+        for (class, others) in detector.overtaken_classes() {
+            let usual = self.usual_or_max(class);
+            let slower = others.iter().filter(|one| self.usual_or_max(*one) >= usual);
+            // A flood may be slow by itself.
+            if !self.flooded.contains(class) {
+                self.unqueued = self.unqueued.union(slower.collect());
+            }
+        }
+        let late = detector.late_classes(BLOCK_LENGTH);
+        self.unqueued = late.iter().fold(self.unqueued, ClassSet::without);
+    }
+
+    /// Reports whether the responses of a class show nothing about the queue.
+    pub(super) fn is_unqueued(&self, class: UrlClass) -> bool {
+        self.unqueued.contains(class)
     }
 
     /// Reports whether a response may have come from a cache, or has ended a poll.
@@ -235,7 +258,9 @@ impl LimitedClasses {
     }
 
     fn reliable_among(&self, classes: ClassSet) -> impl Iterator<Item = UrlClass> {
-        classes.iter().filter(|one| self.reliable.contains(*one))
+        classes
+            .iter()
+            .filter(|one| self.reliable.contains(*one) && !self.is_unqueued(*one))
     }
 }
 

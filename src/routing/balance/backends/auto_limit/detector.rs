@@ -2,19 +2,22 @@
 //!
 //! A queue delays every request, so one prompt response ends the evidence of its URL class. A queue
 //! that grows also delays each response more than the earlier ones. A pause or a slow database does
-//! that only once, and long polls never.
+//! that only once, and long polls never. Where the delays show nothing, [lost
+//! clients](super::starvation) can.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::ResponseWait;
 use super::active::DRAIN_MAX;
 use super::peers::LimitNeed;
+use super::starvation::Starvation;
+use super::{ResponseWait, WaitEnd};
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
+use crate::backends::queue::caps::ClientLoss;
 
 /// Late responses are compared in blocks of at least this many, and of at least this duration.
-const BLOCK_LENGTH: usize = 8;
+pub(super) const BLOCK_LENGTH: usize = 8;
 const BLOCK_TIME: Duration = Duration::from_millis(500);
 
 /// During a surge of requests, this many are enough if they span this time. A flood can
@@ -44,7 +47,10 @@ const MEMORY: Duration = Duration::from_secs(5);
 const MEMORY_MAX: Duration = Duration::from_secs(20);
 
 /// Only a class that usually takes less than this shows anything by its silence.
-const PAGE_MAX: Duration = Duration::from_secs(4);
+pub(crate) const PAGE_MAX: Duration = Duration::from_secs(4);
+
+/// A response may come from a cache if its class usually takes this many times as long.
+const CACHE_FACTOR: u32 = 4;
 
 /// The late requests of a group, or of one backend.
 #[derive(Default)]
@@ -95,6 +101,9 @@ struct Streak {
     only_client: Option<ClientMark>,
     /// The classes that have had a similar delay meanwhile, and then a prompt response.
     ended: ClassSet,
+    /// The classes that have had a far quicker response to a request that was sent meanwhile.
+    overtakers: ClassSet,
+    starvation: Option<Starvation>,
 }
 
 struct LostClient {
@@ -119,11 +128,18 @@ pub(super) struct Evidence {
     pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
     pub(super) has_grown: bool,
+    /// True if the backends work only for clients that have left.
+    pub(super) is_starved: bool,
     /// True if it is enough only together with the report of another node.
     pub(super) is_from_peer: bool,
 }
 
 impl Evidence {
+    /// Reports whether all backends should drain, without a test on one of them.
+    pub(super) fn needs_drain(self) -> bool {
+        self.has_grown || self.is_starved
+    }
+
     /// Returns how long a request that needs `base` may take under a window of this size. A small
     /// window tolerates a longer queue, or the node with the lowest base would starve (Kumar et
     /// al., "Swift", 2020).
@@ -137,8 +153,17 @@ impl Detector {
         if self.seen.len() < CLIENTS_MIN && !self.seen.contains(&sample.client) {
             self.seen.push(sample.client);
         }
-        self.lost_share += (f32::from(!sample.has_response) - self.lost_share) / 32.0;
-        match (self.extend_streak(sample, now), sample.has_response) {
+        self.lost_share += (f32::from(!sample.has_response()) - self.lost_share) / 32.0;
+        let is_patient = self.lost.iter().any(|lost| lost.waited < sample.took);
+        if !is_patient && self.is_served_alone(sample) {
+            return;
+        }
+        self.note_overtaking(sample, now);
+        let delay = self.extend_streak(sample, now);
+        if is_patient && sample.has_response() {
+            self.note_slow_response(sample);
+        }
+        match (delay, sample.has_response()) {
             (Some(delay), true) => {
                 if self
                     .streaks
@@ -159,7 +184,7 @@ impl Detector {
             (None, true) if sample.usual.or(self.usual_time(sample.class)).is_none() => {
                 self.record_peer_delay(sample.took, now)
             }
-            (None, true) => self.end_streak(sample.class),
+            (None, true) => self.end_streak(sample),
             (None, false) => {}
         }
     }
@@ -225,6 +250,25 @@ impl Detector {
         Some(self.bypassing(streak)).filter(|others| is_telling && !others.is_empty())
     }
 
+    /// Returns the classes that stay late for several clients, each with its overtakers.
+    pub(super) fn overtaken_classes(&self) -> impl Iterator<Item = (UrlClass, ClassSet)> {
+        let streaks = self.streaks.iter();
+        let telling = streaks.filter(|(_, one)| one.is_long() && one.only_client.is_none());
+        telling.map(|(class, one)| (*class, one.overtakers))
+    }
+
+    /// Returns the worst loss of any class. One client that cancels its requests is none.
+    pub(super) fn loss(&self) -> ClientLoss {
+        let worst = self.streaks.values().map(Streak::loss).max();
+        let clients_min = match worst {
+            Some(ClientLoss::Total) => self.seen.len(),
+            _ => CLIENTS_MIN,
+        };
+        worst
+            .filter(|_| self.lost.len() >= clients_min)
+            .unwrap_or_default()
+    }
+
     pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
         Some(self.streaks.get(&class)?.usual)
     }
@@ -285,8 +329,8 @@ impl Detector {
         now < self.risen + LEVEL_TIME && self.lost_share > LOST_SHARE_MIN
     }
 
-    /// Returns the best evidence of a queue. Only a class that was reliable can show a sudden
-    /// delay, because long polls look the same.
+    /// Returns the best evidence of a queue. Only a class that was reliable or is starved can show
+    /// a sudden delay, because long polls look the same.
     pub(super) fn evidence(&self) -> Option<Evidence> {
         if self.lost.len() < self.seen.len() {
             return None;
@@ -295,8 +339,8 @@ impl Detector {
             .streaks
             .iter()
             .filter(|(_, streak)| self.is_enough(streak.length, streak.began, streak.updated))
-            .filter(|(_, streak)| streak.has_grown() || streak.was_reliable)
-            .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
+            .filter(|(_, streak)| streak.has_grown() || streak.was_reliable || streak.is_starved())
+            .max_by_key(|(_, streak)| (streak.has_grown(), streak.is_starved(), streak.length))?;
         let mut lost_work: Vec<_> = self.lost.iter().map(|lost| lost.usual).collect();
         lost_work.sort_unstable();
         Some(Evidence {
@@ -307,6 +351,7 @@ impl Detector {
             work: *lost_work.get(lost_work.len() / 2)?,
             bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
+            is_starved: self.loss() == ClientLoss::Total,
             is_from_peer: false,
         })
     }
@@ -325,6 +370,7 @@ impl Detector {
             work: streak.usual,
             bypassing: self.bypassing(streak),
             has_grown: true,
+            is_starved: false,
             is_from_peer: true,
         })
     }
@@ -334,6 +380,45 @@ impl Detector {
         let is_late = |class| self.streaks.get(&class).is_some_and(Streak::is_long);
         let ended = streak.ended.iter();
         ended.filter(|class| !is_late(*class)).collect()
+    }
+
+    /// Reports whether a response has gone to the only client that its class still serves.
+    fn is_served_alone(&mut self, sample: &ResponseWait) -> bool {
+        let streak = self.streaks.get_mut(&sample.class);
+        let shared = streak.filter(|streak| streak.only_client.is_none());
+        let starvation = shared.and_then(|streak| streak.starvation.as_mut());
+        sample.end == WaitEnd::Served
+            && self.lost.len() == CLIENTS_MIN
+            && starvation.is_some_and(|one| one.outlasts(sample.client))
+    }
+
+    fn note_overtaking(&mut self, sample: &ResponseWait, now: Duration) {
+        for (class, streak) in &mut self.streaks {
+            let has_overtaken = now >= streak.began + sample.took && 2 * sample.took < streak.delay;
+            if sample.has_response()
+                && has_overtaken
+                && *class != sample.class
+                && streak.is_unusual()
+            {
+                streak.overtakers = streak.overtakers.with(sample.class);
+            }
+        }
+    }
+
+    /// Records a response that has taken longer than some clients wait. If it has reached a patient
+    /// one, a drain would not be free.
+    fn note_slow_response(&mut self, sample: &ResponseWait) {
+        let is_unusual = self
+            .streaks
+            .get(&sample.class)
+            .is_some_and(Streak::is_unusual);
+        for streak in self.streaks.values_mut() {
+            match &mut streak.starvation {
+                Some(one) if sample.end == WaitEnd::Wasted => one.note_wasted_response(),
+                _ if is_unusual => streak.starvation = None,
+                _ => {}
+            }
+        }
     }
 
     /// Adds a request to the streak of its class, and returns its delay. Returns `None` if it was
@@ -358,10 +443,12 @@ impl Detector {
             has_responses: false,
             only_client: Some(sample.client),
             ended: ClassSet::default(),
+            overtakers: ClassSet::default(),
+            starvation: None,
         });
         streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
-        let most = if sample.has_response {
+        let most = if sample.has_response() {
             sample.took
         } else {
             DRAIN_MAX
@@ -369,7 +456,15 @@ impl Detector {
         streak.longest = streak.longest.max(most);
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
-        if sample.has_response {
+        match sample.end {
+            WaitEnd::Served => streak.starvation = None,
+            WaitEnd::Left if sample.is_mostly_served => {
+                let starvation = streak.starvation.get_or_insert(Starvation::new(now));
+                starvation.add_lost(now);
+            }
+            WaitEnd::Left | WaitEnd::Wasted => {}
+        }
+        if sample.has_response() {
             streak.has_responses = true;
             streak.responded = now;
         }
@@ -379,8 +474,13 @@ impl Detector {
         Some(delay)
     }
 
-    /// Forgets the late responses of a class, which would hide the rise of the others.
-    fn end_streak(&mut self, class: UrlClass) {
+    /// Forgets the late responses of a class, which would hide the rise of the others. A cache hit
+    /// does not show that its queue has gone.
+    fn end_streak(&mut self, prompt: &ResponseWait) {
+        let class = prompt.class;
+        if self.usual_time(class) > Some(CACHE_FACTOR * prompt.took) {
+            return;
+        }
         let Some(ended) = self.streaks.remove(&class) else {
             return;
         };
@@ -497,6 +597,17 @@ impl Streak {
         let gap = lasted.checked_div(self.length.saturating_sub(1) as u32);
         gap.map_or(MEMORY_MAX, |gap| BLOCK_LENGTH as u32 * gap)
             .clamp(MEMORY, MEMORY_MAX)
+    }
+
+    fn loss(&self) -> ClientLoss {
+        self.starvation
+            .as_ref()
+            .map(Starvation::loss)
+            .unwrap_or_default()
+    }
+
+    fn is_starved(&self) -> bool {
+        self.loss() == ClientLoss::Total
     }
 
     fn is_page(&self) -> bool {

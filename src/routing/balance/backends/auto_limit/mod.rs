@@ -15,11 +15,13 @@ mod classes;
 mod detector;
 mod peers;
 mod proof;
+mod starvation;
 mod state;
 #[cfg(test)]
 mod tests;
 mod traffic;
 mod window;
+mod windows;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,10 +37,12 @@ use weir_state::LimitPhase;
 
 use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX};
 use self::detector::Evidence;
+pub(super) use self::detector::PAGE_MAX;
 pub use self::peers::{LimitNeed, LimitReport};
 use self::state::{Conclusion, LimitState, SlotEnd};
 use self::traffic::TrafficSample;
 use self::window::SentRequest;
+pub(super) use self::windows::SMALL_SIZE;
 use super::attempt::AbandonedWork;
 use super::availability::ClientMark;
 use super::judgement::{ClassSet, GroupHistory, LATE_MIN, RequestProfile, UrlClass, late_after};
@@ -104,11 +108,21 @@ struct ResponseWait {
     class: UrlClass,
     client: ClientMark,
     took: Duration,
-    /// False if the client or a timeout has ended it.
-    has_response: bool,
+    end: WaitEnd,
     usual: Option<Duration>,
     /// True if working backends respond promptly to nearly all requests of its class.
     is_reliable: bool,
+    /// True if most clients of its class have been served over the last minutes.
+    is_mostly_served: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WaitEnd {
+    Served,
+    /// The client or a timeout has ended the wait.
+    Left,
+    /// The response has come after that.
+    Wasted,
 }
 
 /// The slot of one request in the window of its backend; returned on drop.
@@ -187,6 +201,7 @@ impl AutoLimit {
             work: usual,
             bypassing: ClassSet::default(),
             has_grown: true,
+            is_starved: false,
             is_from_peer: false,
         };
         let size = size as f32 / group.backends().len().max(1) as f32;
@@ -274,11 +289,12 @@ impl AutoLimit {
             && congestion.is_some_and(|queue| queue.lasted >= IDLE_MAX || queue.is_newest_first);
         let traffic = TrafficSample {
             level: self.queue.traffic(),
+            has_causes: self.queue.has_causes(),
             has_queue: congestion.is_some() || is_awaited && has_caps,
             abandoned: self.measured.load(Relaxed),
         };
         self.change(now_micros, |state| {
-            let now = state.now();
+            let (now, loss) = (state.now(), state.loss());
             let active = state.active_mut()?;
             active.note_traffic(traffic, now);
             if let Some(restraint) = restraint {
@@ -290,7 +306,7 @@ impl AutoLimit {
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
             }
-            active.pressure(now)
+            active.pressure(loss, now)
         })
     }
 
@@ -411,10 +427,14 @@ impl AutoLimit {
         micros: u64,
         now_micros: u64,
     ) {
-        let sample = ResponseWait {
-            has_response: false,
+        let mut sample = ResponseWait {
+            end: WaitEnd::Left,
             ..ResponseWait::new(group, backend, profile, micros)
         };
+        // The usual time follows a delay that grows slowly, until no client would leave late.
+        if ClassSet::from_bits(self.watched.load(Relaxed)).contains(sample.class) {
+            sample.usual = self.state.lock().usual_time(&sample);
+        }
         self.note_poll(&sample, group, now_micros);
         if sample.is_late() {
             self.record(&sample, group, now_micros);
@@ -551,10 +571,15 @@ impl ResponseWait {
             class: profile.class,
             client: profile.client,
             took: Duration::from_micros(micros),
-            has_response: true,
+            end: WaitEnd::Served,
             is_reliable: group.history().is_prompt(profile.class),
+            is_mostly_served: group.history().is_mostly_served(profile.class),
             usual: group.history().usual_time(profile.class),
         }
+    }
+
+    fn has_response(&self) -> bool {
+        self.end != WaitEnd::Left
     }
 
     fn is_late(&self) -> bool {
@@ -594,9 +619,10 @@ impl LimitSlot {
         let Some(request) = self.request.take() else {
             return;
         };
-        let ended = self
-            .limit
-            .change(now_micros, |state| state.end_request(request, took));
+        let has_client = self.uploaded_micros.is_none();
+        let ended = self.limit.change(now_micros, |state| {
+            state.end_request(request, took, has_client)
+        });
         let Some(SlotEnd { room, mut work }) = ended else {
             return;
         };
@@ -635,6 +661,7 @@ impl AbandonedWait {
 
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
         self.sample.took = Duration::from_micros(micros);
+        self.sample.end = WaitEnd::Wasted;
         self.limit
             .change(now_micros, |state| state.record(&self.sample));
     }

@@ -23,6 +23,8 @@ pub(super) struct Proof {
     sent: Option<Duration>,
     /// The time of the first long response, or of the latest that has shown a shrinking backlog.
     least: Option<Duration>,
+    /// True once a response has reached its client.
+    has_served: bool,
 }
 
 impl Proof {
@@ -37,6 +39,19 @@ impl Proof {
     pub(super) fn end_check(&mut self, request: SentRequest, now: Duration) {
         self.checks
             .retain(|(check, end)| check.number != request.number || *end <= now);
+    }
+
+    /// Forgets the checks, because they have met a queue after all.
+    pub(super) fn forget_checks(&mut self) {
+        self.checks.clear();
+    }
+
+    pub(super) fn note_served(&mut self) {
+        self.has_served = true;
+    }
+
+    pub(super) fn has_served(&self) -> bool {
+        self.has_served
     }
 
     /// Returns the class of each check that has been slow.

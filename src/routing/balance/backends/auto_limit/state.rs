@@ -8,12 +8,13 @@ use std::time::Duration;
 use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
-use super::ResponseWait;
 use super::active::ActiveLimit;
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
 use super::window::SentRequest;
+use super::{ResponseWait, WaitEnd};
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
+use crate::backends::queue::caps::ClientLoss;
 use crate::backends::queue::demand::WorkSample;
 use crate::table::Group;
 
@@ -124,6 +125,21 @@ impl LimitState {
         watched.fold(ClassSet::default(), ClassSet::union)
     }
 
+    pub(super) fn loss(&self) -> ClientLoss {
+        self.detectors
+            .values()
+            .map(Detector::loss)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns the usual time of the class of a request, from before that class was late.
+    pub(super) fn usual_time(&self, sample: &ResponseWait) -> Option<Duration> {
+        let detector = self.detectors.get(&sample.scope());
+        let before = detector.and_then(|detector| detector.usual_time(sample.class));
+        before.or(sample.usual)
+    }
+
     pub(super) fn may_be_behind(&self) -> bool {
         self.active.is_some() || self.detectors.values().any(Detector::has_late_page)
     }
@@ -192,7 +208,7 @@ impl LimitState {
         {
             return true;
         }
-        if sample.has_response && self.now.saturating_sub(sample.took) < self.flushed {
+        if sample.has_response() && self.now.saturating_sub(sample.took) < self.flushed {
             return true;
         }
         let mut entry = match self.detectors.entry(sample.scope()) {
@@ -203,9 +219,13 @@ impl LimitState {
         let detector = entry.get_mut();
         detector.record(sample, self.now);
         if let Some(active) = &mut self.active {
-            // Long polls are given up even while the backends are idle.
-            if !sample.has_response && sample.is_reliable {
-                active.note_lost_client(sample.backend, self.now);
+            match sample.end {
+                // Long polls are given up even while the backends are idle.
+                WaitEnd::Left if sample.is_reliable || sample.is_mostly_served => {
+                    active.note_lost_client(sample.backend, self.now);
+                }
+                WaitEnd::Wasted => active.note_wasted_response(sample, self.now),
+                WaitEnd::Left | WaitEnd::Served => {}
             }
             // One late request may be chance, unless it is very late. A class must not join just
             // because a client has left: if it is prompt, its responses would acknowledge a flood.
@@ -220,6 +240,7 @@ impl LimitState {
                     .classes_mut()
                     .note_bypassing(sample.class, others, self.now);
             }
+            active.classes_mut().note_overtaking(detector);
             active.compare(detector.newest_late(active.evidence().class), self.now);
         }
         if detector.is_empty() {
@@ -240,7 +261,7 @@ impl LimitState {
         let detector = &self.detectors[&scope];
         let own = detector.evidence();
         // A backend that was slow without a queue is limited again only if its delay grows.
-        let is_released = |active: &ActiveLimit| active.has_released(sample.backend);
+        let is_released = |active: &ActiveLimit| active.windows().has_released(sample.backend);
         if self.active().is_some_and(is_released) && !own.is_some_and(|own| own.has_grown) {
             return;
         }
@@ -259,7 +280,7 @@ impl LimitState {
         let is_relapse = |(delay, end)| evidence.delay >= delay && self.now < end;
         evidence.has_grown |= (is_limiting || self.relapse.is_some_and(is_relapse))
             && detector.has_late_responses(evidence.class);
-        let must_drain = evidence.has_grown || is_silent;
+        let must_drain = evidence.needs_drain() || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {
@@ -281,6 +302,7 @@ impl LimitState {
         };
         let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
         active.classes_mut().add_late(detector.late_classes(1));
+        active.classes_mut().note_overtaking(detector);
         let is_reliable = |class: &UrlClass| group.history().is_prompt(*class);
         let reliable = ClassSet::ALL.iter().filter(is_reliable).collect();
         active
@@ -298,8 +320,12 @@ impl LimitState {
         &mut self,
         request: SentRequest,
         took: Option<Duration>,
+        has_client: bool,
     ) -> Option<SlotEnd> {
         let active = self.active.as_mut()?;
+        if has_client && took.is_some() {
+            active.note_served(request);
+        }
         match took {
             Some(took) => active.record_response(request, took, self.now),
             None => active.withdraw(request, self.now),
@@ -309,7 +335,7 @@ impl LimitState {
             let room = Some(active.room(request.backend, self.now));
             return Some(SlotEnd { room, work });
         }
-        if !active.has_windows() {
+        if active.windows().count() == 0 {
             self.deactivate(Conclusion::Refuted);
         }
         self.detectors.remove(&Some(request.backend));

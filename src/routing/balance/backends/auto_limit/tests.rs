@@ -31,7 +31,8 @@ fn response(client: u64, took: Duration) -> ResponseWait {
         class: page(),
         client: client.into(),
         took,
-        has_response: true,
+        end: WaitEnd::Served,
+        is_mostly_served: true,
         usual: Some(USUAL),
         is_reliable: true,
     }
@@ -45,7 +46,7 @@ fn detector(lost: u64, took: impl Fn(u64) -> u64) -> Detector {
         let mut sample = response(100 + number, millis(took(number)));
         if number % 4 == 3 {
             sample.client = (number / 4 % lost).into();
-            sample.has_response = false;
+            sample.end = WaitEnd::Left;
         }
         detector.record(&sample, millis(10_000 + 25 * number));
     }
@@ -320,7 +321,7 @@ fn delays_of_other_nodes_show_a_rise_only_where_requests_are_late() {
         for number in 0..40 {
             let now = millis(250 * number);
             let lost = ResponseWait {
-                has_response: false,
+                end: WaitEnd::Left,
                 ..response(number, millis(own_millis))
             };
             detector.record(&lost, now);

@@ -10,6 +10,7 @@
 //! | no base rises while a flood fills the backends | with shared CPUs, 2 of 8 runs relapse |
 //! | and a shared drain then ends in a limit | 2 of 70 such floods are released |
 //! | a wait for a cap prolongs the limit | a flood that leaves at once outlasts it |
+//! | it ends 25 seconds after its flood | 15 of 250 outlast that by a minute, not 8 |
 //!
 //! Rejected: starting on a surge and a constant delay, which cost up to 28 points if a crawler met
 //! a slowdown; and refuting a proved limit after a minute without a usual response time, which
@@ -18,12 +19,15 @@
 
 use std::time::Duration;
 
-use super::active::{DRAIN_MAX, IDLE_MAX, SMALL_SIZE};
+use super::active::{HARM_MEMORY, IDLE_MAX};
+use super::windows::SMALL_SIZE;
 use crate::backends::queue::causes::TrafficLevel;
 
 #[derive(Clone, Copy)]
 pub(super) struct TrafficSample {
     pub(super) level: TrafficLevel,
+    /// True unless the main causes of the overload have stopped sending.
+    pub(super) has_causes: bool,
     /// True if requests wait for a cap, or more than briefly.
     pub(super) has_queue: bool,
     /// The requests whose clients have left, and on which the backends may still work.
@@ -40,6 +44,8 @@ pub(super) struct TrafficTimes {
     unusual: Duration,
     /// When a sample last had a queue.
     waited: Duration,
+    /// When one last had a flood or other causes.
+    caused: Duration,
 }
 
 impl TrafficTimes {
@@ -50,6 +56,7 @@ impl TrafficTimes {
             recorded: now,
             unusual: now,
             waited: now,
+            caused: now,
         }
     }
 
@@ -59,10 +66,14 @@ impl TrafficTimes {
         if sample.has_queue {
             self.waited = now;
         }
+        if sample.has_causes {
+            self.caused = now;
+        }
         if sample.level != TrafficLevel::Usual {
             self.unusual = now;
         }
         if let TrafficLevel::Flooded(_, in_flight) = sample.level {
+            self.caused = now;
             self.flood_end = now + IDLE_MAX;
             self.flood_in_flight = sample.abandoned + if covers_all { in_flight } else { 0 };
         }
@@ -70,6 +81,12 @@ impl TrafficTimes {
 
     pub(super) fn is_flooded(&self, now: Duration) -> bool {
         now < self.flood_end
+    }
+
+    /// Reports whether there was a flood, which has long gone. Brief waits must not prolong the
+    /// limit then, because one of many nodes always has some.
+    pub(super) fn has_flood_ended(&self) -> bool {
+        !self.flood_end.is_zero() && self.recorded > self.caused + HARM_MEMORY
     }
 
     /// Reports whether a flood has more requests at this many `backends` than small windows hold.
@@ -84,6 +101,6 @@ impl TrafficTimes {
 
     /// If not, the backends cope with the traffic, even if it has surged.
     pub(super) fn has_waited_lately(&self, now: Duration) -> bool {
-        now < self.waited + DRAIN_MAX
+        now < self.waited + HARM_MEMORY
     }
 }

@@ -197,6 +197,11 @@ impl GroupHistory {
         self.class(class).is_prompt()
     }
 
+    /// Reports whether most clients of a class have been served over the last minutes.
+    pub(crate) fn is_mostly_served(&self, class: UrlClass) -> bool {
+        self.class(class).waits.are_mostly_served()
+    }
+
     /// Learns what is normal for a class of logins from one that has taken `micros`.
     pub(crate) fn note_login(&self, class: UrlClass, micros: u64, now_micros: u64) {
         let now = MilliStamp::from_micros(now_micros);

@@ -13,6 +13,9 @@
 //! others may then wait in the backends, because each of many nodes sends one long request. So a
 //! cause sends nothing during such a delay. Its cap is below one afterwards, which leaves pauses
 //! between its requests.
+//!
+//! A flood keeps its cap even while it does not use it. Otherwise one that leaves at once loses it
+//! between two requests, and 5 of 24 such runs relapse.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -30,6 +33,9 @@ const REVIEW_MICROS: u64 = 500_000;
 /// Some places stay free for this many times as long as others were held up.
 const REST_FACTOR: u64 = 8;
 const REST_MICROS_MAX: u64 = 60_000_000;
+
+/// After a stop, a cap rests as if others had been held up for this long.
+const STOPPED_MICROS: u64 = 5 * REVIEW_MICROS;
 
 /// Without a fixed limit, caps relax this many times as fast. The requests that wait for a cap keep
 /// the adaptive limit in force, which must end soon after its cause.
@@ -74,12 +80,24 @@ pub(crate) struct BackendPressure {
     /// True if requests wait behind those of other nodes, and the windows of this node cannot
     /// shrink any further.
     pub(crate) is_delayed: bool,
+    pub(crate) loss: ClientLoss,
     /// True if the limit is proved, and its windows can hardly shrink any further.
     pub(crate) has_small_windows: bool,
     /// How long clients wait before they give up.
     pub(crate) patience: Duration,
     /// The number of backends that the limit applies to.
     pub(crate) backends: u32,
+}
+
+/// How many clients give up on the late requests of a URL class that is usually served.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ClientLoss {
+    #[default]
+    Rare,
+    /// Several in a row.
+    Repeated,
+    /// Nearly all.
+    Total,
 }
 
 /// What the adaptive limit must know about causes that are being held back.
@@ -124,6 +142,8 @@ struct Cap {
     excess: f32,
     /// True while the backends have a delay, which even a rare request would prolong.
     is_stopped: bool,
+    /// True if it remains only because its flood could need it again.
+    is_idle: bool,
     /// The seconds that a request needs, if it is from a client that may be part of a flood.
     work: Option<f32>,
 }
@@ -145,6 +165,10 @@ struct Heaviest {
 impl Caps {
     pub(super) fn is_empty(&self) -> bool {
         self.by_key.is_empty() && !self.is_starving
+    }
+
+    pub(super) fn are_in_use(&self) -> bool {
+        self.is_starving || self.by_key.values().any(|cap| !cap.is_idle)
     }
 
     pub(super) fn is_starving(&self) -> bool {
@@ -206,6 +230,7 @@ impl Caps {
                 && !(1..=scarcity.stranded).contains(&usage.long())
         });
         self.relax(loads, |_, _| speed, now_micros);
+        self.by_key.retain(|_, cap| !cap.is_idle);
         // After a long interval, the counters cover the whole time since the queue was last in use.
         if interval > 4 * REVIEW_MICROS {
             self.costs.clear();
@@ -258,6 +283,8 @@ impl Caps {
             }
         };
         self.relax(loads, speed, now_micros);
+        self.by_key
+            .retain(|key, cap| !cap.is_idle || key.is_client() || finder.is_flood(*key));
         let held: Vec<_> = causes.iter().map(|key| (*key, loads.usage(*key))).collect();
         let client = Heaviest::find(KeyIndex::clients(), loads, 0);
         for url in KeyIndex::urls() {
@@ -267,6 +294,7 @@ impl Caps {
         let are_others_lost = Duration::from_micros(waited) > pressure.patience / 2;
         let are_long = held.iter().any(|(_, usage)| usage.long() > 0);
         for (key, IntervalLoad { in_flight, .. }) in held {
+            self.restrain_flood(key, finder.is_flood(key), in_flight, pressure.loss);
             let is_holding = are_long && in_flight > 0;
             if is_holding && waited >= REVIEW_MICROS {
                 self.tighten(key, in_flight, waited);
@@ -282,11 +310,32 @@ impl Caps {
             if pressure.is_delayed || is_paused && are_others_lost {
                 let cap = self.by_key.entry(key).or_insert(Cap::ONE);
                 cap.work = finder.flooder_work(key);
-                cap.is_stopped = pressure.is_delayed;
+                cap.is_stopped |= pressure.is_delayed;
                 cap.back_off(least, now_micros);
             }
         }
         waited >= REVIEW_MICROS
+    }
+
+    /// Gives a flooding client a cap even if nobody waits, because the windows of backends that
+    /// share their CPU are never full. Stops a cause while other clients give up.
+    fn restrain_flood(&mut self, key: KeyIndex, is_flood: bool, in_flight: u32, loss: ClientLoss) {
+        let must_stop = if key.is_client() {
+            loss >= ClientLoss::Repeated
+        } else {
+            is_flood && loss == ClientLoss::Total
+        };
+        if !(must_stop || is_flood && key.is_client()) {
+            return;
+        }
+        let cap = self.by_key.entry(key).or_insert(Cap {
+            in_flight_max: in_flight.max(1) as f32,
+            ..Cap::ONE
+        });
+        if must_stop {
+            cap.lower(0, STOPPED_MICROS, self.reviewed_micros);
+            cap.is_stopped = true;
+        }
     }
 
     /// Returns how long requests have waited that are not those of the `causes`.
@@ -320,11 +369,12 @@ impl Caps {
         self.by_key.contains_key(&key)
     }
 
-    /// Begins a review: raises the caps, and removes those that are no longer needed.
+    /// Begins a review: raises the caps, and marks those that are no longer needed.
     fn relax(&mut self, loads: &KeyLoads, speed: impl Fn(KeyIndex, &Cap) -> u64, now_micros: u64) {
         self.reviewed_micros = now_micros;
-        self.by_key
-            .retain(|key, cap| cap.relax(loads.usage(*key), speed(*key, cap), now_micros));
+        for (key, cap) in &mut self.by_key {
+            cap.relax(loads.usage(*key), speed(*key, cap), now_micros);
+        }
         self.total = KeyIndex::clients().map(|key| loads.get(key)).sum();
     }
 
@@ -406,6 +456,7 @@ impl Cap {
         rest_micros: 0,
         excess: 0.0,
         is_stopped: false,
+        is_idle: false,
         work: None,
     };
 
@@ -447,13 +498,11 @@ impl Cap {
     }
 
     /// Raises the cap by a part of the requests that have begun, so the longer they take, the
-    /// slower it rises. Returns false if it is no longer needed.
-    fn relax(&mut self, usage: IntervalLoad, speed: u64, now_micros: u64) -> bool {
+    /// slower it rises.
+    fn relax(&mut self, usage: IntervalLoad, speed: u64, now_micros: u64) {
         let is_resting = now_micros.abs_diff(self.changed_micros) < self.rest_micros / speed;
         let is_unused = 2 * usage.in_flight < self.in_flight_max as u32;
-        if is_unused && !is_resting {
-            return false;
-        }
+        self.is_idle = is_unused && !is_resting;
         self.is_contested = false;
         self.is_stopped = false;
         let has_pauses = self.has_pauses();
@@ -463,17 +512,17 @@ impl Cap {
         } else {
             0.0
         };
+        if self.is_idle {
+            return;
+        }
         self.in_flight_max += usage.begun as f32 / 8.0 * self.in_flight_max.min(1.0);
         if !is_resting {
-            // Between rare requests, it takes longer to notice that there are too many.
-            let steps = if has_pauses { 128.0 } else { 64.0 };
-            self.in_flight_max += self.in_flight_max * speed as f32 / steps;
+            self.in_flight_max += self.in_flight_max * speed as f32 / 64.0;
         } else if usage.begun <= usage.in_flight {
             self.in_flight_max = self.in_flight_max.min(self.ceiling);
         } else {
             self.ceiling = self.ceiling.max(self.in_flight_max);
         }
-        true
     }
 }
 

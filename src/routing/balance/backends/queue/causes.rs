@@ -25,6 +25,8 @@
 //! | even before their work is known | with a hash, all pages are paused for 45 s |
 //! | so is a URL that has turned costly | it refutes the limit in 8 of 70 runs |
 //! | a few heavy clients stand for their URL | five clients on the main page cost 25 points |
+//! | a client with most requests in flight is a flood | at shared CPUs, it gets hundreds of them |
+//! | one page is always left | all are paused for polls in a slowdown, which costs 13 points |
 //! | a busy client of a usual URL is no cause | a NAT router is paused for a minute in a slowdown |
 //! | without a flood, a long delay is put down to the heaviest | a retry storm leaves 3 % |
 //! | a client's costliest request is chance | 3 of those relapse |
@@ -51,6 +53,7 @@ use super::demand::{Demand, DemandTable, FLOOD_REQUESTS_MIN, UrlDemand, WORK_MAX
 use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
+use crate::backends::auto_limit::PAGE_MAX;
 use crate::backends::judgement::ClassSet;
 
 /// To find a long delay, responses count for this long, because a node then gets few.
@@ -199,7 +202,20 @@ impl CauseFinder {
             let heaviest = heaviest.filter(|(key, _)| self.leaves_others(*key, &suspects));
             self.found.extend(heaviest);
         }
+        self.leave_one_page(&suspects);
         self.causes()
+    }
+
+    /// Adds a `client` to the causes, if its `share` of the requests in flight makes it a flood.
+    pub(super) fn check_holder(&mut self, client: KeyIndex, share: f64) {
+        if let Some(flood) = floods::holder(&self.demand, client, share) {
+            self.found.entry(client).or_insert(flood);
+            self.floods.entry(client).or_insert(flood);
+        }
+    }
+
+    pub(super) fn is_flood(&self, key: KeyIndex) -> bool {
+        self.floods.contains_key(&key)
     }
 
     /// Returns the latest causes.
@@ -235,8 +251,11 @@ impl CauseFinder {
         self.presence.review(&loads, is_present, now_micros);
     }
 
-    /// Reports whether what has caused the overload no longer sends requests, and nothing else
-    /// holds up others.
+    pub(super) fn is_held_up(&self) -> bool {
+        self.is_held_up
+    }
+
+    /// Reports whether what has caused the overload no longer sends requests.
     pub(super) fn have_gone(&self) -> bool {
         let is_unusual = |key| {
             let cause = self.found.get(&key);
@@ -246,7 +265,7 @@ impl CauseFinder {
                 one.kind != SuspectKind::UsualUrl && self.has_many_requests(one) && !may_hang
             })
         };
-        self.presence.have_causes_gone(is_unusual) && !self.is_held_up
+        self.presence.have_causes_gone(is_unusual)
     }
 
     /// Records whether others are held up. If they are although the windows are small, and no cause
@@ -449,6 +468,19 @@ impl CauseFinder {
         })
     }
 
+    /// Spares the quickest page if all are causes, so that its responses show when a delay ends.
+    fn leave_one_page(&mut self, suspects: &Suspects) {
+        let is_page = |url: &UrlDemand| url.usual() < Some(PAGE_MAX.as_secs_f64());
+        let pages = suspects.iter().filter(|(url, one)| {
+            self.demand.url(**url).is_some_and(is_page) && one.requests >= 1.0
+        });
+        if pages.clone().all(|(url, _)| self.found.contains_key(url))
+            && let Some((url, _)) = pages.min_by(|one, other| one.1.work.total_cmp(&other.1.work))
+        {
+            self.found.remove(url);
+        }
+    }
+
     /// Adds the clients that stand out in a URL class, and the class without their requests.
     fn add_suspects(
         &self,
@@ -517,9 +549,7 @@ impl CauseFinder {
 
     /// Reports whether these requests of a client are half as many as those of all other clients.
     fn is_busy_in_group(&self, client: KeyIndex, demand: Demand) -> bool {
-        let all = self.demand.urls().map(|(_, url)| url.demand().requests());
-        let own = self.demand.uses(client).map(|(_, own)| own.requests());
-        let others = all.sum::<f64>() - own.sum::<f64>();
+        let (_, others) = self.demand.own_and_other_requests(client);
         2.0 * demand.requests() >= others && others >= FLOOD_REQUESTS_MIN
     }
 }

@@ -32,6 +32,7 @@ use super::demand::DemandTable;
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
+use crate::backends::auto_limit::SMALL_SIZE;
 use crate::backends::judgement::{ClassSet, UrlClass};
 
 const PRIORITIES: usize = Priority::ALL.len();
@@ -448,6 +449,10 @@ impl<H> QueueScheduler<H> {
         if self.caps.is_due(now_micros) {
             let has_cap = |key| self.caps.contains(key);
             self.causes.find(polls, pressure, has_cap, now_micros);
+            let least = SMALL_SIZE as u32 * pressure.backends;
+            if let Some((client, share)) = self.loads.heaviest_client(least) {
+                self.causes.check_holder(client, share);
+            }
             let waiting = fronts(&self.subqueues);
             let is_held_up =
                 self.caps
@@ -478,10 +483,15 @@ impl<H> QueueScheduler<H> {
     }
 
     pub(crate) fn restraint(&self) -> Option<Restraint> {
-        (self.has_caps() && !self.causes.have_gone()).then(|| Restraint {
+        let is_needed = self.has_causes() || self.causes.is_held_up();
+        (self.caps.are_in_use() && is_needed).then(|| Restraint {
             is_contested: self.caps.is_any_contested(),
             has_pending_pause: self.caps.is_any_pause_pending(&self.loads),
         })
+    }
+
+    pub(crate) fn has_causes(&self) -> bool {
+        !self.causes.have_gone()
     }
 
     pub(crate) fn traffic(&self) -> TrafficLevel {

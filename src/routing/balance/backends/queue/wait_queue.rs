@@ -175,6 +175,11 @@ impl WaitQueue {
         self.has_caps().then(|| self.lock().restraint())?
     }
 
+    /// Reports whether the main causes of an overload still send requests.
+    pub(crate) fn has_causes(&self) -> bool {
+        self.lock().has_causes()
+    }
+
     pub(crate) fn traffic(&self) -> TrafficLevel {
         self.lock().traffic()
     }

@@ -5,9 +5,11 @@
 //!
 //! A URL class whose requests have turned costly, as when its cache fails, counts as a flood too.
 
-use super::{FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, Suspect, SuspectKind, Suspects};
+use super::{
+    FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, SLOW_URL_FACTOR, Suspect, SuspectKind, Suspects,
+};
 use crate::backends::queue::claim::KeyIndex;
-use crate::backends::queue::demand::{Demand, DemandTable};
+use crate::backends::queue::demand::{Demand, DemandTable, WORK_MAX};
 
 /// A flood begins at this many times the usual rate, and ends at the second factor.
 pub(super) const SURGE_FACTOR: f64 = 1.6;
@@ -60,7 +62,7 @@ pub(super) fn find(
         if is_costlier || was_flood && may_have_changed(demand, key, suspect) {
             floods.insert(key, suspect);
         } else if key.is_client() {
-            if is_flooding_client(demand, suspect, suspects, factor) {
+            if is_flooding_client(demand, key, suspects, factor) {
                 floods.insert(key, suspect);
             }
         } else if is_surging(demand, key, suspect.demand, factor) {
@@ -72,6 +74,18 @@ pub(super) fn find(
         }
     }
     floods
+}
+
+/// Returns a `client` as a flood if it has this `share` of the requests in flight, and far fewer of
+/// those that arrive. Other rules wait for costly requests to end, which may take minutes.
+pub(super) fn holder(demand: &DemandTable, client: KeyIndex, share: f64) -> Option<Suspect> {
+    let (own, others) = demand.own_and_other_requests(client);
+    // By Little's law, its requests last this many times as long.
+    let is_slower = share * others > SLOW_URL_FACTOR * (1.0 - share) * own;
+    let uses = demand.uses(client);
+    let (url, own) = uses.max_by(|one, other| one.1.requests().total_cmp(&other.1.requests()))?;
+    (share > 0.5 && is_slower && others > FLOOD_REQUESTS_MIN)
+        .then(|| Suspect::new(SuspectKind::SlowClient, url, own, WORK_MAX))
 }
 
 /// Returns the surge at which a suspect becomes a flood.
@@ -111,14 +125,13 @@ fn stands_out(demand: &DemandTable, class: Suspect, suspects: &Suspects) -> bool
 
 fn is_flooding_client(
     demand: &DemandTable,
-    client: Suspect,
+    key: KeyIndex,
     suspects: &Suspects,
     factor: f64,
 ) -> bool {
+    let client = suspects[&key];
     // If it is the only client, it is a proxy.
-    let has_others = suspects
-        .iter()
-        .any(|(key, one)| !key.is_client() && one.requests > FLOOD_REQUESTS_MIN);
+    let has_others = demand.own_and_other_requests(key).1 > FLOOD_REQUESTS_MIN;
     let is_costly = client.kind == SuspectKind::SlowClient
         && suspects
             .get(&client.url)

@@ -5,6 +5,7 @@ use weir_config::Priority;
 
 use super::*;
 use crate::backends::judgement::{GroupHistory, UrlClass};
+use crate::backends::queue::caps::ClientLoss;
 use crate::backends::queue::demand::WorkSample;
 
 const FILES: u64 = 0;
@@ -14,6 +15,7 @@ const POLLS: u64 = 3;
 const OTHER_FILES: u64 = 4;
 const MILLIS: [u64; 5] = [20, 200, 1000, 4000, 20];
 const PRESSURE: BackendPressure = BackendPressure {
+    loss: ClientLoss::Rare,
     is_late: false,
     is_delayed: false,
     has_small_windows: false,
@@ -57,6 +59,7 @@ fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
         overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
         usual: Some(Duration::from_millis(MILLIS[url as usize])),
         has_response: true,
+        is_unqueued: false,
         was_behind_backlog: false,
     }
 }
