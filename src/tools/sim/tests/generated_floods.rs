@@ -134,7 +134,7 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
     let seeds = match number("WEIR_SEED") {
         Some(first) => (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect(),
         None => vec![
-            25, 27, 187, 251, 269, 402, 527, 579, 600, 664, 30300, 30464, 31177,
+            25, 27, 187, 251, 269, 402, 527, 579, 600, 664, 30300, 30464, 31177, 50233, 70228,
         ],
     };
     let mut report = String::new();
@@ -212,6 +212,39 @@ fn flood_is_held_back_at_backends_that_share_their_cpu() {
             outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
             "seed {seed}: {outage:?}"
         );
+    }
+}
+
+/// Quick responses hid the queue: those of polls, of a cache, or of the flooding client itself.
+#[test]
+#[ignore = "takes a while"]
+fn flood_cannot_hide_among_quick_responses() {
+    let polls = "url = 7, rate = 7.5, poll = '3s', patience = '1m'".to_owned();
+    let hits = "url = 0, rate = 3, poll = '30ms'".to_owned();
+    let own = format!("url = 0, proxied = true, rate = 4, {}", work(0.01, 0.3));
+    for (nodes, backend, url, quick) in [
+        (2, "capacity = 2, discipline = 'queue'", 5, polls),
+        (3, "capacity = 4, discipline = 'queue'", 0, hits),
+        (1, "capacity = 4, discipline = 'sharing'", 0, own),
+    ] {
+        let scenario = load(&format!(
+            "warmup = '0s'\nduration = '{FLOOD_END}s'\nnodes.count = {nodes}\n{}\n\
+             backends = [{{ {backend} }}]\n\
+             traffic = {{ rate = 2.5, patience = '4s', kind = [\n\
+             {{ name = 'quick', {quick}, measured = false }},\n\
+             {{ name = 'flood', url = {url}, proxied = true, rate = 6, patience = '300ms', \
+             at = '{ONSET}s', measured = false, {} }}] }}\n\
+             group.requests_max = 'auto'",
+            work(0.4, 0.3),
+            work(1.0, 0.3),
+        ));
+        for seed in 1..=3 {
+            let outage = longest_outage(&scenario, "adaptive", seed);
+            assert!(
+                outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
+                "{quick}, seed {seed}: {outage:?}"
+            );
+        }
     }
 }
 

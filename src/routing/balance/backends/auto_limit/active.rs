@@ -76,10 +76,9 @@ impl ActiveLimit {
     ) -> ActiveLimit {
         let usual: [_; CLASSES] = std::array::from_fn(|index| usual_time((index as u64).into()));
         // The delay would have made the others late, so until it does, they bypass the queue.
-        // Starvation makes a drain free only for the classes that are late.
-        let may_wait = evidence.has_grown || !evidence.is_starved;
         let may_hide_delay = |class: &UrlClass| {
-            usual[class.index()].is_none_or(|usual| may_wait && late_after(usual) > evidence.delay)
+            usual[class.index()]
+                .is_none_or(|usual| !evidence.is_starved && late_after(usual) > evidence.delay)
         };
         let slow = ClassSet::ALL.iter().filter(may_hide_delay).collect();
         let times = usual.map(|usual| ClassTimes::new(usual, now));
@@ -89,7 +88,15 @@ impl ActiveLimit {
             began: now,
             deadline: now + DRAIN_MAX,
             congested: now,
-            classes: LimitedClasses::new(evidence.bypassing.union(slow), times, evidence),
+            classes: LimitedClasses::new(
+                if evidence.is_starved {
+                    slow
+                } else {
+                    evidence.bypassing.union(slow)
+                },
+                times,
+                evidence,
+            ),
             windows: BackendWindows::default(),
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
@@ -135,7 +142,7 @@ impl ActiveLimit {
     /// nodes could keep each other limited for good.
     pub(super) fn need(&self, now: Duration) -> Option<LimitNeed> {
         let is_own = match self.phase {
-            LimitPhase::Draining => !self.evidence.is_from_peer,
+            LimitPhase::Draining => !self.evidence.is_from_peer && !self.evidence.is_starved,
             LimitPhase::Limiting => true,
             LimitPhase::Behind | LimitPhase::Testing => false,
         };
@@ -176,7 +183,12 @@ impl ActiveLimit {
         (self.is_proved() || is_delayed).then_some(BackendPressure {
             is_late: reference.is_some_and(|times| times.is_too_late(now)),
             is_delayed,
-            loss,
+            // One backend of a hash must not stop a URL at all of them.
+            loss: if self.windows.covers_all() {
+                loss
+            } else {
+                loss.min(ClientLoss::Repeated)
+            },
             patience: self.evidence.patience,
             backends: self.windows.count() as u32,
             has_small_windows: self.is_proved() && self.windows.are_small(),
@@ -238,6 +250,11 @@ impl ActiveLimit {
         if self.is_shared_drain() && self.classes.usual_or_max(class) >= self.evidence.usual {
             self.classes.add(ClassSet::default().with(class));
         }
+    }
+
+    /// Reports whether it drains only because clients are starved, and so must hold no others back.
+    pub(super) fn drains_starved(&self) -> bool {
+        self.phase == LimitPhase::Draining && self.evidence.is_starved
     }
 
     /// Reports whether a backend is the one that a test compares with the others.
@@ -400,9 +417,9 @@ impl ActiveLimit {
         }
     }
 
-    /// Records a response whose client has left. A backend that shares its CPU responds to checks
-    /// long before it has finished the costly requests of its backlog, so those have met a queue.
-    pub(super) fn note_wasted_response(&mut self, sample: &ResponseWait, now: Duration) {
+    /// Records any late response. A backend that shares its CPU responds to checks long before it
+    /// has finished the costly requests of its backlog, so those checks have met a queue.
+    pub(super) fn note_late_response(&mut self, sample: &ResponseWait, now: Duration) {
         let is_backlog = now < self.began + sample.took
             && sample.took > FAR_SLOWER * self.evidence.delay
             && !self.classes.may_be_poll(sample.class);
@@ -520,7 +537,7 @@ impl ActiveLimit {
         let reference = self.classes.reference_times(now);
         let has_slowed = reference.is_some_and(ClassTimes::has_slowed);
         let has_cured_queue =
-            self.evidence.has_grown && !has_slowed && !self.windows.has_released_any();
+            self.evidence.needs_drain() && !has_slowed && !self.windows.has_released_any();
         match conclusion {
             Conclusion::Recovered => has_cured_queue.then_some(Duration::ZERO),
             Conclusion::Refuted => Some(2 * reference?.least_delay()?),
@@ -552,7 +569,10 @@ impl ActiveLimit {
     /// Reports whether it drains the backends, and they have served no client since. Then the
     /// waiting requests would be lost anyway, and only add to the backlog.
     fn is_free(&self) -> bool {
-        self.phase == LimitPhase::Draining && !self.proof.has_served()
+        // In a cluster, a class that could be served may be paused.
+        let is_alone =
+            self.phase == LimitPhase::Draining && !self.is_shared() && !self.evidence.is_from_peer;
+        (is_alone || self.drains_starved()) && !self.proof.has_served()
     }
 
     /// Lets the backends drain for longer while they have a backlog, or serve nobody.
@@ -578,7 +598,7 @@ impl ActiveLimit {
     }
 
     fn is_shared_drain(&self) -> bool {
-        self.is_shared() && self.phase == LimitPhase::Draining
+        self.is_shared() && self.phase == LimitPhase::Draining && !self.evidence.is_starved
     }
 
     /// Reports whether a response would acknowledge the requests in a window long before they end.
@@ -658,7 +678,8 @@ impl ActiveLimit {
 
     fn begin_limiting(&mut self, now: Duration) {
         self.phase = LimitPhase::Limiting;
-        self.deadline = now + IDLE_MAX;
+        // A backlog that took long to drain may take as long to return.
+        self.deadline = now + (now - self.began).clamp(IDLE_MAX, HARM_MEMORY);
         self.classes.restart_delays(now);
     }
 

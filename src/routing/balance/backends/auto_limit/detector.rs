@@ -128,7 +128,7 @@ pub(super) struct Evidence {
     pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
     pub(super) has_grown: bool,
-    /// True if the backends work only for clients that have left.
+    /// True if it has not, but the backends work only for clients that have left.
     pub(super) is_starved: bool,
     /// True if it is enough only together with the report of another node.
     pub(super) is_from_peer: bool,
@@ -242,6 +242,13 @@ impl Detector {
         late.map(|(class, _)| *class).collect()
     }
 
+    /// Returns the late classes that serve no clients, so that they lose nothing in a drain.
+    pub(super) fn unserved_classes(&self) -> ClassSet {
+        let streaks = self.streaks.iter();
+        let unserved = streaks.filter(|(_, one)| one.loss() > ClientLoss::Rare);
+        unserved.map(|(class, _)| *class).collect()
+    }
+
     /// Returns the classes that have late and prompt requests while `class` has only late ones.
     /// Long polls show nothing, and neither does one client, which may ask for costly work.
     pub(super) fn classes_that_bypass(&self, class: UrlClass) -> Option<ClassSet> {
@@ -351,7 +358,7 @@ impl Detector {
             work: *lost_work.get(lost_work.len() / 2)?,
             bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
-            is_starved: self.loss() == ClientLoss::Total,
+            is_starved: streak.is_starved() && !streak.has_grown(),
             is_from_peer: false,
         })
     }
@@ -362,7 +369,9 @@ impl Detector {
         // A quiet node may not have learned which classes are reliable, and uses each only rarely.
         let telling = self.streaks.values().filter(|one| one.may_show_queue());
         let late: usize = telling.map(|one| one.length).sum();
-        (streak.may_show_queue() && late > 1 || streak.is_long()).then(|| Evidence {
+        (streak.may_show_queue() && late > 1
+            || streak.is_long() && (streak.is_page() || !self.lost.is_empty()))
+        .then(|| Evidence {
             class,
             usual: streak.usual,
             delay: streak.delay.max(need.patience),
@@ -385,11 +394,8 @@ impl Detector {
     /// Reports whether a response has gone to the only client that its class still serves.
     fn is_served_alone(&mut self, sample: &ResponseWait) -> bool {
         let streak = self.streaks.get_mut(&sample.class);
-        let shared = streak.filter(|streak| streak.only_client.is_none());
-        let starvation = shared.and_then(|streak| streak.starvation.as_mut());
-        sample.end == WaitEnd::Served
-            && self.lost.len() == CLIENTS_MIN
-            && starvation.is_some_and(|one| one.outlasts(sample.client))
+        let starvation = streak.and_then(|streak| streak.starvation.as_mut());
+        sample.end == WaitEnd::Served && starvation.is_some_and(|one| one.outlasts(sample.client))
     }
 
     fn note_overtaking(&mut self, sample: &ResponseWait, now: Duration) {
@@ -459,8 +465,10 @@ impl Detector {
         match sample.end {
             WaitEnd::Served => streak.starvation = None,
             WaitEnd::Left if sample.is_mostly_served => {
-                let starvation = streak.starvation.get_or_insert(Starvation::new(now));
-                starvation.add_lost(now);
+                let starvation = streak
+                    .starvation
+                    .get_or_insert(Starvation::new(sample.client, now));
+                starvation.add_lost(sample.client, now);
             }
             WaitEnd::Left | WaitEnd::Wasted => {}
         }

@@ -32,26 +32,31 @@ pub(super) struct Starvation {
     lost: usize,
     first: Duration,
     last: Duration,
-    /// The only client that was served meanwhile.
+    /// The client that was lost first, and the only other one that was served meanwhile.
+    first_client: ClientMark,
     served: Option<ClientMark>,
     /// True if a response has come too late, so that patient clients would have had theirs.
     has_wasted_response: bool,
 }
 
 impl Starvation {
-    pub(super) fn new(now: Duration) -> Starvation {
+    pub(super) fn new(first_client: ClientMark, now: Duration) -> Starvation {
         Starvation {
             lost: 0,
             first: now,
             last: now,
+            first_client,
             served: None,
             has_wasted_response: false,
         }
     }
 
-    pub(super) fn add_lost(&mut self, now: Duration) {
-        self.lost += 1;
-        self.last = now;
+    pub(super) fn add_lost(&mut self, client: ClientMark, now: Duration) {
+        // That client may be a proxy, most of whose users are served.
+        if self.served != Some(client) {
+            self.lost += 1;
+            self.last = now;
+        }
     }
 
     pub(super) fn note_wasted_response(&mut self) {
@@ -60,7 +65,7 @@ impl Starvation {
 
     /// Reports whether it goes on although a `client` was served. That may be the cause of it.
     pub(super) fn outlasts(&mut self, client: ClientMark) -> bool {
-        self.lost >= REPEATED_MIN && *self.served.get_or_insert(client) == client
+        client != self.first_client && *self.served.get_or_insert(client) == client
     }
 
     pub(super) fn loss(&self) -> ClientLoss {
@@ -80,9 +85,9 @@ mod tests {
     use super::*;
 
     fn after(losses: u64, interval_millis: u64) -> Starvation {
-        let mut starvation = Starvation::new(Duration::ZERO);
+        let mut starvation = Starvation::new(0.into(), Duration::ZERO);
         for index in 0..losses {
-            starvation.add_lost(Duration::from_millis(index * interval_millis));
+            starvation.add_lost(index.into(), Duration::from_millis(index * interval_millis));
         }
         starvation
     }

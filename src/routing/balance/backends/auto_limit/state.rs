@@ -224,17 +224,22 @@ impl LimitState {
                 WaitEnd::Left if sample.is_reliable || sample.is_mostly_served => {
                     active.note_lost_client(sample.backend, self.now);
                 }
-                WaitEnd::Wasted => active.note_wasted_response(sample, self.now),
-                WaitEnd::Left | WaitEnd::Served => {}
+                WaitEnd::Left => {}
+                WaitEnd::Served | WaitEnd::Wasted => active.note_late_response(sample, self.now),
             }
             // One late request may be chance, unless it is very late. A class must not join just
             // because a client has left: if it is prompt, its responses would acknowledge a flood.
-            active.classes_mut().add_late(detector.late_classes(2));
-            if sample.is_late() && sample.took > active.evidence().patience / 2 {
-                active
-                    .classes_mut()
-                    .add_late(ClassSet::default().with(sample.class));
+            let is_very_late = sample.is_late() && sample.took > active.evidence().patience / 2;
+            let mut late = detector.late_classes(2);
+            if active.drains_starved() {
+                late = detector.unserved_classes();
+                if is_very_late && !sample.is_mostly_served {
+                    late = late.with(sample.class);
+                }
+            } else if is_very_late {
+                late = late.with(sample.class);
             }
+            active.classes_mut().add_late(late);
             if let Some(others) = detector.classes_that_bypass(sample.class) {
                 active
                     .classes_mut()
@@ -280,9 +285,17 @@ impl LimitState {
         let is_relapse = |(delay, end)| evidence.delay >= delay && self.now < end;
         evidence.has_grown |= (is_limiting || self.relapse.is_some_and(is_relapse))
             && detector.has_late_responses(evidence.class);
+        // So is one that is slow while others can take its clients.
+        evidence.is_starved &= !evidence.has_grown
+            && !is_silent
+            && !is_limiting
+            && (scope.is_none() || spare_backend(group).is_none());
         let must_drain = evidence.needs_drain() || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
+            Some(active) if active.drains_starved() && evidence.has_grown => {
+                (LimitPhase::Draining, scope)
+            }
             Some(active) if active.phase() != LimitPhase::Testing => {
                 if must_drain {
                     active.cover(scope);
@@ -301,7 +314,11 @@ impl LimitState {
             before.or_else(|| group.history().usual_time(class))
         };
         let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
-        active.classes_mut().add_late(detector.late_classes(1));
+        active.classes_mut().add_late(if evidence.is_starved {
+            detector.unserved_classes()
+        } else {
+            detector.late_classes(1)
+        });
         active.classes_mut().note_overtaking(detector);
         let is_reliable = |class: &UrlClass| group.history().is_prompt(*class);
         let reliable = ClassSet::ALL.iter().filter(is_reliable).collect();

@@ -3,6 +3,7 @@
 use super::detector::Detector;
 use super::peers::PeerLimits;
 use super::*;
+use crate::backends::queue::caps::ClientLoss;
 
 const USUAL: Duration = Duration::from_millis(100);
 const FIRST: BackendSlot = BackendSlot(0);
@@ -63,6 +64,7 @@ fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
         work: USUAL,
         bypassing: ClassSet::default(),
         has_grown: true,
+        is_starved: false,
         is_from_peer: false,
     };
     let unusual = [(files(), millis(2)), (reports(), millis(1500))];
@@ -83,6 +85,7 @@ fn drain(active: &mut ActiveLimit, took: Duration) -> Duration {
     for took in [millis(2000), took, took, took] {
         let request = active.send(FIRST, page(), now).unwrap();
         now += took;
+        active.note_served(request);
         active.record_response(request, took, now);
     }
     now
@@ -106,6 +109,51 @@ fn evidence_needs_three_lost_clients_and_no_prompt_response() {
         }
     };
     assert_eq!(detector(3, one_is_prompt).evidence(), None);
+}
+
+/// Returns the evidence after six seconds in which clients leave before their responses. Every
+/// tenth is `served` instead, which gives the client and the milliseconds.
+fn starve(is_mostly_served: bool, served: impl Fn(u64) -> (u64, u64)) -> Evidence {
+    let mut detector = Detector::default();
+    for number in 0..120 {
+        let (client, took, end) = match number % 10 {
+            9 => (served(number).0, served(number).1, WaitEnd::Served),
+            8 => (number, 3000, WaitEnd::Wasted),
+            _ => (number, 2000, WaitEnd::Left),
+        };
+        let sample = ResponseWait {
+            end,
+            is_mostly_served,
+            ..response(client, millis(took))
+        };
+        detector.record(&sample, millis(10_000 + 50 * number));
+    }
+    detector.evidence().unwrap()
+}
+
+#[test]
+fn constant_delay_needs_a_drain_only_if_that_is_free() {
+    assert!(starve(true, |_| (500, 100)).needs_drain(), "one client");
+    assert!(!starve(false, |_| (500, 100)).needs_drain(), "long polls");
+    assert!(!starve(true, |_| (500, 3000)).needs_drain(), "patient");
+    assert!(!starve(true, |own| (own, 1900)).needs_drain(), "several");
+}
+
+#[test]
+fn drain_is_not_refuted_before_a_client_is_served() {
+    let mut active = begin(LimitPhase::Draining, None);
+    let mut now = Duration::ZERO;
+    for is_served in [false; 30].into_iter().chain([true]) {
+        assert_eq!(active.conclusion(now), None);
+        let request = active.send(FIRST, page(), now).unwrap();
+        now += millis(3000);
+        active.note_waiting(true, now);
+        if is_served {
+            active.note_served(request);
+        }
+        active.record_response(request, millis(3000), now);
+    }
+    assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
 }
 
 #[test]
@@ -194,7 +242,10 @@ fn first_node_of_a_drain_pauses_causes_once_another_has_joined_but_is_not_kept_b
         let mut peers = PeerLimits::default();
         peers.note_follower(start);
         active.follow(&peers, start);
-        assert_eq!(active.pressure(start).is_some(), !is_from_peer);
+        assert_eq!(
+            active.pressure(ClientLoss::Rare, start).is_some(),
+            !is_from_peer
+        );
         let now = drain(&mut active, millis(2000));
         peers.note_follower(now);
         active.follow(&peers, now);
@@ -253,7 +304,7 @@ fn refutation_of_another_node_ends_the_limit_only_where_responses_are_slow_too()
             state.advance(start + millis(1000 * second));
             let now = state.now();
             let request = state.active_mut().unwrap().send(FIRST, page(), now);
-            state.end_request(request.unwrap(), Some(took));
+            state.end_request(request.unwrap(), Some(took), true);
         }
         assert_eq!(state.receive(LimitReport::Refutation), has_ended);
         assert_eq!(state.active().is_none(), has_ended);
@@ -269,7 +320,7 @@ fn delay_is_put_down_to_other_nodes_for_thirty_responses() {
         active.follow(&peers(is_shared.into(), now), now);
         for second in 0..seconds {
             assert_eq!(active.conclusion(now), None, "second {second}");
-            let is_delayed = active.pressure(now).unwrap().is_delayed;
+            let is_delayed = active.pressure(ClientLoss::Rare, now).unwrap().is_delayed;
             assert_eq!(is_delayed, is_shared && second > 0);
             let request = active.send(FIRST, page(), now).unwrap();
             now += millis(1000);
@@ -292,7 +343,7 @@ fn delay_stays_a_queue_while_another_node_has_quick_responses() {
         now += millis(1000);
         active.record_response(request, millis(1000), now);
     }
-    assert!(active.pressure(now).unwrap().is_delayed);
+    assert!(active.pressure(ClientLoss::Rare, now).unwrap().is_delayed);
     assert_eq!(active.conclusion(now), None);
     assert_eq!(active.size([FIRST].into_iter()), 1);
     let own = active.need(now).unwrap();
@@ -454,7 +505,7 @@ fn cache_hit_acknowledges_only_its_own_request() {
     let mut active = begin(LimitPhase::Draining, None);
     let hit = active.send(FIRST, page(), Duration::ZERO).unwrap();
     active.record_response(hit, millis(2), millis(2));
-    assert!(active.is_draining(FIRST));
+    assert!(active.windows().is_draining(FIRST));
 
     let now = drain(&mut active, USUAL);
     let [first, second] = [(); 2].map(|()| active.send(FIRST, page(), now).unwrap());

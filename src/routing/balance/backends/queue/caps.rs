@@ -284,7 +284,7 @@ impl Caps {
         };
         self.relax(loads, speed, now_micros);
         self.by_key
-            .retain(|key, cap| !cap.is_idle || key.is_client() || finder.is_flood(*key));
+            .retain(|key, cap| !cap.is_idle || finder.is_flood(*key));
         let held: Vec<_> = causes.iter().map(|key| (*key, loads.usage(*key))).collect();
         let client = Heaviest::find(KeyIndex::clients(), loads, 0);
         for url in KeyIndex::urls() {
@@ -294,7 +294,9 @@ impl Caps {
         let are_others_lost = Duration::from_micros(waited) > pressure.patience / 2;
         let are_long = held.iter().any(|(_, usage)| usage.long() > 0);
         for (key, IntervalLoad { in_flight, .. }) in held {
-            self.restrain_flood(key, finder.is_flood(key), in_flight, pressure.loss);
+            if finder.is_flood(key) {
+                self.restrain_flood(key, in_flight, pressure.loss);
+            }
             let is_holding = are_long && in_flight > 0;
             if is_holding && waited >= REVIEW_MICROS {
                 self.tighten(key, in_flight, waited);
@@ -318,14 +320,10 @@ impl Caps {
     }
 
     /// Gives a flooding client a cap even if nobody waits, because the windows of backends that
-    /// share their CPU are never full. Stops a cause while other clients give up.
-    fn restrain_flood(&mut self, key: KeyIndex, is_flood: bool, in_flight: u32, loss: ClientLoss) {
-        let must_stop = if key.is_client() {
-            loss >= ClientLoss::Repeated
-        } else {
-            is_flood && loss == ClientLoss::Total
-        };
-        if !(must_stop || is_flood && key.is_client()) {
+    /// share their CPU are never full. Stops a flood while other clients give up.
+    fn restrain_flood(&mut self, key: KeyIndex, in_flight: u32, loss: ClientLoss) {
+        let must_stop = loss == ClientLoss::Total || key.is_client() && loss > ClientLoss::Rare;
+        if !must_stop && !key.is_client() {
             return;
         }
         let cap = self.by_key.entry(key).or_insert(Cap {

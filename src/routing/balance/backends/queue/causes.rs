@@ -47,9 +47,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::floods::{SURGE_FACTOR, is_surging, surge_factor};
-use super::caps::BackendPressure;
+use super::caps::{BackendPressure, ClientLoss};
 use super::claim::{Claim, KeyIndex};
 use super::demand::{Demand, DemandTable, FLOOD_REQUESTS_MIN, UrlDemand, WORK_MAX};
+use super::loads::KeyLoads;
 use super::presence::CausePresence;
 use super::usual_polls::UsualPolls;
 use crate::backends::attempt::AbandonedWork;
@@ -181,7 +182,14 @@ impl CauseFinder {
         self.polls.suspend(now_micros);
         let mut suspects = Suspects::new();
         for (url, class) in self.demand.urls().filter(|(url, _)| url.class().is_some()) {
-            self.add_suspects(url, class, &has_cap, &mut suspects);
+            // A proxy may be the only user of a class of polls.
+            let whole = class.work_of(class.demand());
+            let whole =
+                whole.map(|work| Suspect::new(SuspectKind::UsualUrl, url, class.demand(), work));
+            let is_slow = class.usual() > Some(SLOW_WORK);
+            if !(is_slow && whole.is_some_and(|whole| self.is_poll(url, whole, polls))) {
+                self.add_suspects(url, class, &has_cap, &mut suspects);
+            }
         }
         let clients = suspects.keys().copied().filter(|key| key.is_client());
         self.demand.set_separate(clients.collect());
@@ -206,9 +214,12 @@ impl CauseFinder {
         self.causes()
     }
 
-    /// Adds a `client` to the causes, if its `share` of the requests in flight makes it a flood.
-    pub(super) fn check_holder(&mut self, client: KeyIndex, share: f64) {
-        if let Some(flood) = floods::holder(&self.demand, client, share) {
+    /// Blames a client for its requests in flight, if others give up and no flood explains that.
+    pub(super) fn find_holder(&mut self, loads: &KeyLoads, pressure: BackendPressure) {
+        if pressure.loss > ClientLoss::Rare
+            && self.floods.is_empty()
+            && let Some((client, flood)) = floods::holder(&self.demand, loads, pressure.backends)
+        {
             self.found.entry(client).or_insert(flood);
             self.floods.entry(client).or_insert(flood);
         }

@@ -57,15 +57,6 @@ impl KeyLoads {
         self.counter(key).load(SeqCst) as u32
     }
 
-    /// Returns the client with the most requests in flight and its share of all, if it has more
-    /// than `least`.
-    pub(super) fn heaviest_client(&self, least: u32) -> Option<(KeyIndex, f64)> {
-        let client = KeyIndex::clients().max_by_key(|key| self.get(*key))?;
-        let held = self.get(client);
-        let all: u32 = KeyIndex::clients().map(|key| self.get(key)).sum();
-        (held > least).then(|| (client, f64::from(held) / f64::from(all.max(held))))
-    }
-
     pub(super) fn usage(&self, key: KeyIndex) -> IntervalLoad {
         IntervalLoad::from(self.counter(key).load(SeqCst))
     }

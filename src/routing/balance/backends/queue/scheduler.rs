@@ -32,7 +32,6 @@ use super::demand::DemandTable;
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
-use crate::backends::auto_limit::SMALL_SIZE;
 use crate::backends::judgement::{ClassSet, UrlClass};
 
 const PRIORITIES: usize = Priority::ALL.len();
@@ -449,10 +448,7 @@ impl<H> QueueScheduler<H> {
         if self.caps.is_due(now_micros) {
             let has_cap = |key| self.caps.contains(key);
             self.causes.find(polls, pressure, has_cap, now_micros);
-            let least = SMALL_SIZE as u32 * pressure.backends;
-            if let Some((client, share)) = self.loads.heaviest_client(least) {
-                self.causes.check_holder(client, share);
-            }
+            self.causes.find_holder(&self.loads, pressure);
             let waiting = fronts(&self.subqueues);
             let is_held_up =
                 self.caps

@@ -6,10 +6,13 @@
 //! A URL class whose requests have turned costly, as when its cache fails, counts as a flood too.
 
 use super::{
-    FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, SLOW_URL_FACTOR, Suspect, SuspectKind, Suspects,
+    FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, SLOW_URL_FACTOR, SLOW_WORK, Suspect, SuspectKind,
+    Suspects,
 };
+use crate::backends::auto_limit::SMALL_SIZE;
 use crate::backends::queue::claim::KeyIndex;
-use crate::backends::queue::demand::{Demand, DemandTable, WORK_MAX};
+use crate::backends::queue::demand::{Demand, DemandTable, UrlDemand, WORK_MAX};
+use crate::backends::queue::loads::KeyLoads;
 
 /// A flood begins at this many times the usual rate, and ends at the second factor.
 pub(super) const SURGE_FACTOR: f64 = 1.6;
@@ -76,16 +79,29 @@ pub(super) fn find(
     floods
 }
 
-/// Returns a `client` as a flood if it has this `share` of the requests in flight, and far fewer of
-/// those that arrive. Other rules wait for costly requests to end, which may take minutes.
-pub(super) fn holder(demand: &DemandTable, client: KeyIndex, share: f64) -> Option<Suspect> {
+/// Returns the client that has most of the requests in flight, and far fewer of those that arrive.
+/// Other rules wait for costly requests to end, which may take minutes.
+pub(super) fn holder(
+    demand: &DemandTable,
+    loads: &KeyLoads,
+    backends: u32,
+) -> Option<(KeyIndex, Suspect)> {
+    let client = KeyIndex::clients().max_by_key(|key| loads.get(*key))?;
+    // It may be a proxy, and all long polls may be those of its users.
+    let is_slow = |class: &UrlDemand| class.usual() > Some(SLOW_WORK);
+    let slow = demand.urls().filter(|(_, class)| is_slow(class));
+    let polls: u32 = slow.map(|(url, _)| loads.get(url)).sum();
+    let all: u32 = KeyIndex::clients().map(|key| loads.get(key)).sum();
+    let rest = all.saturating_sub(loads.get(client));
+    let held = loads.get(client).saturating_sub(polls);
     let (own, others) = demand.own_and_other_requests(client);
     // By Little's law, its requests last this many times as long.
-    let is_slower = share * others > SLOW_URL_FACTOR * (1.0 - share) * own;
+    let is_slower = f64::from(held) * others > SLOW_URL_FACTOR * f64::from(rest) * own;
+    let has_most = held > rest.max(SMALL_SIZE as u32 * backends);
     let uses = demand.uses(client);
     let (url, own) = uses.max_by(|one, other| one.1.requests().total_cmp(&other.1.requests()))?;
-    (share > 0.5 && is_slower && others > FLOOD_REQUESTS_MIN)
-        .then(|| Suspect::new(SuspectKind::SlowClient, url, own, WORK_MAX))
+    let flood = Suspect::new(SuspectKind::SlowClient, url, own, WORK_MAX);
+    (has_most && is_slower && others > FLOOD_REQUESTS_MIN).then_some((client, flood))
 }
 
 /// Returns the surge at which a suspect becomes a flood.
