@@ -182,6 +182,7 @@ impl ActiveLimit {
         let reference = self.classes.reference_times(now);
         (self.is_proved() || is_delayed).then_some(BackendPressure {
             is_late: reference.is_some_and(|times| times.is_too_late(now)),
+            is_any_late: self.classes.is_any_too_late(now),
             is_delayed,
             // One backend of a hash must not stop a URL at all of them.
             loss: if self.windows.covers_all() {
@@ -214,7 +215,6 @@ impl ActiveLimit {
                 times.usual()
             },
             has_response: took.is_some(),
-            is_unqueued: self.classes.is_unqueued(request.class),
             was_behind_backlog: request.is_behind_backlog,
         }
     }
@@ -420,6 +420,7 @@ impl ActiveLimit {
     /// Records any late response. A backend that shares its CPU responds to checks long before it
     /// has finished the costly requests of its backlog, so those checks have met a queue.
     pub(super) fn note_late_response(&mut self, sample: &ResponseWait, now: Duration) {
+        self.classes.note_time(sample.class, sample.took);
         let is_backlog = now < self.began + sample.took
             && sample.took > FAR_SLOWER * self.evidence.delay
             && !self.classes.may_be_poll(sample.class);
@@ -694,6 +695,14 @@ impl ActiveLimit {
             return;
         };
         let Some(acknowledgement) = window.acknowledge(request.number, now) else {
+            // On a shared CPU, quicker requests overtake nearly all pages.
+            let times = &mut self.classes[request.class];
+            let is_late = times
+                .base()
+                .is_some_and(|base| took > self.evidence.time_max(base, 1));
+            if is_late && is_proved && !request.is_behind_backlog {
+                times.note_too_late(took, Duration::ZERO, now);
+            }
             return;
         };
         // The backends are slower only if no smaller window could make responses quicker.

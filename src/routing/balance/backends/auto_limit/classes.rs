@@ -31,8 +31,11 @@ pub(super) struct LimitedClasses {
     /// Their responses acknowledge no earlier request.
     bypassing: ClassSet,
     bypassing_end: Duration,
-    /// Those that have overtaken a quicker class in the queue, such as short polls.
+    /// Those that have overtaken a quicker class in the queue, such as short polls. They are
+    /// not limited, because their responses would acknowledge requests that are still queued.
     unqueued: ClassSet,
+    /// Those that have been too late for that.
+    queued: ClassSet,
     /// Those of the latest flood, which can choose their response times.
     flooded: ClassSet,
     times: [ClassTimes; CLASSES],
@@ -51,6 +54,7 @@ impl LimitedClasses {
             bypassing: ClassSet::default(),
             bypassing_end: Duration::ZERO,
             unqueued: ClassSet::default(),
+            queued: ClassSet::default(),
             flooded: ClassSet::default(),
             times,
             longest: BTreeMap::new(),
@@ -59,7 +63,7 @@ impl LimitedClasses {
     }
 
     pub(super) fn all(&self) -> ClassSet {
-        self.all
+        self.unqueued.iter().fold(self.all, ClassSet::without)
     }
 
     pub(super) fn late(&self) -> ClassSet {
@@ -124,17 +128,28 @@ impl LimitedClasses {
     pub(super) fn note_overtaking(&mut self, detector: &Detector) {
         for (class, others) in detector.overtaken_classes() {
             let usual = self.usual_or_max(class);
-            let slower = others.iter().filter(|one| self.usual_or_max(*one) >= usual);
+            let slower = others
+                .iter()
+                .filter(|one| self[*one].usual() >= Some(usual));
             // A flood may be slow by itself.
             if !self.flooded.contains(class) {
                 self.unqueued = self.unqueued.union(slower.collect());
             }
         }
-        let late = detector.late_classes(BLOCK_LENGTH);
-        self.unqueued = late.iter().fold(self.unqueued, ClassSet::without);
+        self.queued = self
+            .queued
+            .union(self.flooded)
+            .union(detector.late_classes(BLOCK_LENGTH));
+        self.unqueued = self.queued.iter().fold(self.unqueued, ClassSet::without);
     }
 
-    /// Reports whether the responses of a class show nothing about the queue.
+    /// Records a response. One that `took` longer than any poll of its class has met the queue.
+    pub(super) fn note_time(&mut self, class: UrlClass, took: Duration) {
+        if took / (2 * CLEARLY_SLOWER) > self.usual_or_max(class) {
+            self.queued = self.queued.with(class);
+        }
+    }
+
     pub(super) fn is_unqueued(&self, class: UrlClass) -> bool {
         self.unqueued.contains(class)
     }
@@ -214,6 +229,11 @@ impl LimitedClasses {
         self.quickest(unflooded, now)
             .or_else(|| self.quickest(self.all, now))
             .or_else(usually_quickest)
+    }
+
+    pub(super) fn is_any_too_late(&self, now: Duration) -> bool {
+        self.reliable_among(self.all)
+            .any(|class| self[class].is_too_late(now))
     }
 
     pub(super) fn reference_times(&self, now: Duration) -> Option<ClassTimes> {

@@ -154,13 +154,9 @@ impl Detector {
             self.seen.push(sample.client);
         }
         self.lost_share += (f32::from(!sample.has_response()) - self.lost_share) / 32.0;
-        let is_patient = self.lost.iter().any(|lost| lost.waited < sample.took);
-        if !is_patient && self.is_served_alone(sample) {
-            return;
-        }
         self.note_overtaking(sample, now);
         let delay = self.extend_streak(sample, now);
-        if is_patient && sample.has_response() {
+        if self.is_patient(sample) && sample.has_response() {
             self.note_slow_response(sample);
         }
         match (delay, sample.has_response()) {
@@ -392,10 +388,16 @@ impl Detector {
     }
 
     /// Reports whether a response has gone to the only client that its class still serves.
-    fn is_served_alone(&mut self, sample: &ResponseWait) -> bool {
+    pub(super) fn is_served_alone(&mut self, sample: &ResponseWait) -> bool {
+        let is_patient = self.is_patient(sample);
         let streak = self.streaks.get_mut(&sample.class);
         let starvation = streak.and_then(|streak| streak.starvation.as_mut());
-        sample.end == WaitEnd::Served && starvation.is_some_and(|one| one.outlasts(sample.client))
+        !is_patient && starvation.is_some_and(|one| one.outlasts(sample.client))
+    }
+
+    /// Reports whether a wait has lasted longer than that of a lost client.
+    fn is_patient(&self, sample: &ResponseWait) -> bool {
+        self.lost.iter().any(|lost| lost.waited < sample.took)
     }
 
     fn note_overtaking(&mut self, sample: &ResponseWait, now: Duration) {

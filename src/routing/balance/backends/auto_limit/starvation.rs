@@ -25,7 +25,7 @@ const REPEATED_MIN: usize = 3;
 
 /// A class is starved once this many were lost in a row, over at least this time.
 const TOTAL_MIN: usize = 16;
-const TOTAL_TIME: Duration = Duration::from_secs(4);
+pub(super) const TOTAL_TIME: Duration = Duration::from_secs(4);
 
 /// The late requests of a class that were given up since its clients were last served.
 pub(super) struct Starvation {

@@ -9,10 +9,12 @@ use weir_base::id::BackendSlot;
 use weir_state::LimitPhase;
 
 use super::active::ActiveLimit;
-use super::detector::{Detector, Evidence};
+use super::detector::{Detector, Evidence, PAGE_MAX};
 use super::peers::{LimitReport, PeerLimits};
+use super::starvation::TOTAL_TIME;
 use super::window::SentRequest;
 use super::{ResponseWait, WaitEnd};
+use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
 use crate::backends::queue::caps::ClientLoss;
 use crate::backends::queue::demand::WorkSample;
@@ -31,6 +33,8 @@ pub(super) struct LimitState {
     now: Duration,
     /// One for the group, or one for each backend if its requests can go to no other.
     detectors: BTreeMap<Option<BackendSlot>, Detector>,
+    /// The client of the latest response in each class, which outlasts the detectors.
+    last_served: BTreeMap<UrlClass, ClientMark>,
     active: Option<Box<ActiveLimit>>,
     peers: PeerLimits,
     next_test: Duration,
@@ -217,6 +221,13 @@ impl LimitState {
             Entry::Vacant(_) => return true,
         };
         let detector = entry.get_mut();
+        // A flood can add quick requests of its own.
+        if sample.end == WaitEnd::Served
+            && self.last_served.insert(sample.class, sample.client) == Some(sample.client)
+            && detector.is_served_alone(sample)
+        {
+            return true;
+        }
         detector.record(sample, self.now);
         if let Some(active) = &mut self.active {
             match sample.end {
@@ -290,6 +301,13 @@ impl LimitState {
             && !is_silent
             && !is_limiting
             && (scope.is_none() || spare_backend(group).is_none());
+        if evidence.is_starved {
+            let served = group
+                .history()
+                .served_pages(PAGE_MAX, TOTAL_TIME, now_micros);
+            let unserved = detector.unserved_classes();
+            evidence.is_starved = served.iter().all(|class| unserved.contains(class));
+        }
         let must_drain = evidence.needs_drain() || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {

@@ -111,10 +111,10 @@ fn evidence_needs_three_lost_clients_and_no_prompt_response() {
     assert_eq!(detector(3, one_is_prompt).evidence(), None);
 }
 
-/// Returns the evidence after six seconds in which clients leave before their responses. Every
-/// tenth is `served` instead, which gives the client and the milliseconds.
-fn starve(is_mostly_served: bool, served: impl Fn(u64) -> (u64, u64)) -> Evidence {
-    let mut detector = Detector::default();
+/// Returns the loss after six seconds in which clients leave before their responses. Every tenth is
+/// `served` instead, which gives the client and the milliseconds.
+fn starve(is_mostly_served: bool, served: impl Fn(u64) -> (u64, u64)) -> ClientLoss {
+    let mut state = LimitState::default();
     for number in 0..120 {
         let (client, took, end) = match number % 10 {
             9 => (served(number).0, served(number).1, WaitEnd::Served),
@@ -126,17 +126,19 @@ fn starve(is_mostly_served: bool, served: impl Fn(u64) -> (u64, u64)) -> Evidenc
             is_mostly_served,
             ..response(client, millis(took))
         };
-        detector.record(&sample, millis(10_000 + 50 * number));
+        state.advance(millis(10_000 + 50 * number));
+        state.record(&sample);
     }
-    detector.evidence().unwrap()
+    state.loss()
 }
 
 #[test]
-fn constant_delay_needs_a_drain_only_if_that_is_free() {
-    assert!(starve(true, |_| (500, 100)).needs_drain(), "one client");
-    assert!(!starve(false, |_| (500, 100)).needs_drain(), "long polls");
-    assert!(!starve(true, |_| (500, 3000)).needs_drain(), "patient");
-    assert!(!starve(true, |own| (own, 1900)).needs_drain(), "several");
+fn loss_is_total_unless_patient_or_several_clients_are_served() {
+    let is_total = |loss| loss == ClientLoss::Total;
+    assert!(is_total(starve(true, |_| (500, 100))), "one client");
+    assert!(!is_total(starve(false, |_| (500, 100))), "long polls");
+    assert!(!is_total(starve(true, |_| (500, 3000))), "patient");
+    assert!(!is_total(starve(true, |own| (own, 1900))), "several");
 }
 
 #[test]

@@ -260,6 +260,27 @@ impl GroupHistory {
         Duration::from_millis(millis.unwrap_or(0).into())
     }
 
+    /// Returns the classes that have served a client `within` this time. Left out are those that
+    /// may need no worker: very quick ones, and those that usually take longer than `usual_max`.
+    pub(crate) fn served_pages(
+        &self,
+        usual_max: Duration,
+        within: Duration,
+        now_micros: u64,
+    ) -> ClassSet {
+        let now = MilliStamp::from_micros(now_micros);
+        let millis = |millis: u32| Duration::from_millis(millis.into());
+        let pages = millis(WORK_MILLIS_MIN)..usual_max;
+        let is_served = |class: &ClassHistory| {
+            pages.contains(&millis(class.usual_millis()))
+                && millis(class.response_age(now)) < within
+        };
+        ClassSet::ALL
+            .iter()
+            .filter(|class| is_served(self.class(*class)))
+            .collect()
+    }
+
     pub(super) fn note_unanswered(&self, now: MilliStamp) {
         self.0.unanswered.set(now);
     }

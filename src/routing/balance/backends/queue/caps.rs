@@ -77,6 +77,8 @@ pub(crate) struct Scarcity {
 pub(crate) struct BackendPressure {
     /// True if responses of the quickest URL class have just been late.
     pub(crate) is_late: bool,
+    /// The same for any class that is usually prompt.
+    pub(crate) is_any_late: bool,
     /// True if requests wait behind those of other nodes, and the windows of this node cannot
     /// shrink any further.
     pub(crate) is_delayed: bool,
@@ -160,6 +162,12 @@ struct Heaviest {
     key: Option<KeyIndex>,
     /// True if those are a sixth of all requests in flight.
     is_major: bool,
+}
+
+impl BackendPressure {
+    pub(super) fn harms_clients(self) -> bool {
+        self.is_any_late || self.loss > ClientLoss::Rare
+    }
 }
 
 impl Caps {
@@ -294,9 +302,7 @@ impl Caps {
         let are_others_lost = Duration::from_micros(waited) > pressure.patience / 2;
         let are_long = held.iter().any(|(_, usage)| usage.long() > 0);
         for (key, IntervalLoad { in_flight, .. }) in held {
-            if finder.is_flood(key) {
-                self.restrain_flood(key, in_flight, pressure.loss);
-            }
+            self.restrain(key, finder, in_flight, pressure);
             let is_holding = are_long && in_flight > 0;
             if is_holding && waited >= REVIEW_MICROS {
                 self.tighten(key, in_flight, waited);
@@ -319,18 +325,27 @@ impl Caps {
         waited >= REVIEW_MICROS
     }
 
-    /// Gives a flooding client a cap even if nobody waits, because the windows of backends that
-    /// share their CPU are never full. Stops a flood while other clients give up.
-    fn restrain_flood(&mut self, key: KeyIndex, in_flight: u32, loss: ClientLoss) {
-        let must_stop = loss == ClientLoss::Total || key.is_client() && loss > ClientLoss::Rare;
-        if !must_stop && !key.is_client() {
+    /// Stops a flood while other clients give up, and the holder already while they are late. Such
+    /// clients get a cap even if nobody waits, because the windows of a shared CPU are never full.
+    fn restrain(
+        &mut self,
+        key: KeyIndex,
+        finder: &CauseFinder,
+        held: u32,
+        pressure: BackendPressure,
+    ) {
+        let (is_flood, is_holder) = (finder.is_flood(key), finder.holder() == Some(key));
+        let is_total = pressure.loss == ClientLoss::Total;
+        if !is_holder && !(is_flood && (key.is_client() || is_total)) {
             return;
         }
         let cap = self.by_key.entry(key).or_insert(Cap {
-            in_flight_max: in_flight.max(1) as f32,
+            in_flight_max: held.max(1) as f32,
             ..Cap::ONE
         });
-        if must_stop {
+        if is_holder {
+            cap.is_stopped = pressure.harms_clients();
+        } else if pressure.loss > ClientLoss::Rare {
             cap.lower(0, STOPPED_MICROS, self.reviewed_micros);
             cap.is_stopped = true;
         }

@@ -25,7 +25,7 @@
 //! | even before their work is known | with a hash, all pages are paused for 45 s |
 //! | so is a URL that has turned costly | it refutes the limit in 8 of 70 runs |
 //! | a few heavy clients stand for their URL | five clients on the main page cost 25 points |
-//! | a client with most requests in flight is a flood | at shared CPUs, it gets hundreds of them |
+//! | a client with most requests in flight is a cause | at shared CPUs, it gets hundreds of them |
 //! | one page is always left | all are paused for polls in a slowdown, which costs 13 points |
 //! | a busy client of a usual URL is no cause | a NAT router is paused for a minute in a slowdown |
 //! | without a flood, a long delay is put down to the heaviest | a retry storm leaves 3 % |
@@ -47,7 +47,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::floods::{SURGE_FACTOR, is_surging, surge_factor};
-use super::caps::{BackendPressure, ClientLoss};
+use super::caps::BackendPressure;
 use super::claim::{Claim, KeyIndex};
 use super::demand::{Demand, DemandTable, FLOOD_REQUESTS_MIN, UrlDemand, WORK_MAX};
 use super::loads::KeyLoads;
@@ -106,6 +106,8 @@ pub(super) struct CauseFinder {
     /// The latest [`floods`], and whether this overload has had any.
     floods: Suspects,
     has_had_flood: bool,
+    /// The client that is a cause because it has most of the requests in flight.
+    holder: Option<KeyIndex>,
     /// True if a cause cannot be ordinary traffic.
     has_harmful_cause: bool,
     /// The reviews at which others were held up, minus those at which they were not.
@@ -214,15 +216,22 @@ impl CauseFinder {
         self.causes()
     }
 
-    /// Blames a client for its requests in flight, if others give up and no flood explains that.
+    /// Adds the client with most requests in flight to the causes, if no flood is known. Other rules
+    /// wait for its costly requests to end, by when a shared CPU may have hundreds of them.
     pub(super) fn find_holder(&mut self, loads: &KeyLoads, pressure: BackendPressure) {
-        if pressure.loss > ClientLoss::Rare
-            && self.floods.is_empty()
-            && let Some((client, flood)) = floods::holder(&self.demand, loads, pressure.backends)
-        {
-            self.found.entry(client).or_insert(flood);
-            self.floods.entry(client).or_insert(flood);
+        let holder = floods::holder(&self.demand, loads, pressure.backends);
+        let holder = holder.filter(|(_, one)| {
+            let is_suspect = pressure.harms_clients() || one.requests > FLOOD_FACTOR * one.ended;
+            is_suspect && self.floods.is_empty()
+        });
+        self.holder = holder.map(|(client, _)| client);
+        if let Some((client, suspect)) = holder {
+            self.found.entry(client).or_insert(suspect);
         }
+    }
+
+    pub(super) fn holder(&self) -> Option<KeyIndex> {
+        self.holder
     }
 
     pub(super) fn is_flood(&self, key: KeyIndex) -> bool {
@@ -560,7 +569,7 @@ impl CauseFinder {
 
     /// Reports whether these requests of a client are half as many as those of all other clients.
     fn is_busy_in_group(&self, client: KeyIndex, demand: Demand) -> bool {
-        let (_, others) = self.demand.own_and_other_requests(client);
+        let others = self.demand.requests_of_others(client);
         2.0 * demand.requests() >= others && others >= FLOOD_REQUESTS_MIN
     }
 }

@@ -64,8 +64,6 @@ pub(crate) struct WorkSample {
     pub(crate) usual: Option<Duration>,
     /// False if weir has stopped waiting, so that the request may take longer.
     pub(crate) has_response: bool,
-    /// True if its class bypasses the queue, so that it shows no delay.
-    pub(crate) is_unqueued: bool,
     /// True if it was sent while its backend had a backlog.
     pub(crate) was_behind_backlog: bool,
 }
@@ -147,11 +145,11 @@ impl DemandTable {
         self.urls.iter().map(|(url, class)| (*url, class))
     }
 
-    /// Returns the recent requests of a client, and those of all other clients.
-    pub(super) fn own_and_other_requests(&self, client: KeyIndex) -> (f64, f64) {
+    /// Returns the recent requests of all clients but one.
+    pub(super) fn requests_of_others(&self, client: KeyIndex) -> f64 {
         let all: f64 = self.urls.values().map(|url| url.demand().requests()).sum();
         let own: f64 = self.uses(client).map(|(_, own)| own.requests()).sum();
-        (own, all - own)
+        all - own
     }
 
     /// Returns about how many nodes the requests come through.
@@ -229,9 +227,7 @@ impl DemandTable {
         let mut work = (took - delay).max(least.min(took));
         let url = self.urls.entry(claim.url()).or_default();
         url.usual = usual.or(url.usual);
-        if sample.is_unqueued {
-            url.latest = None;
-        } else if sample.has_response {
+        if sample.has_response {
             // One prompt response shows that there is no queue, but one late one may be costly.
             url.latest = Some(took.min(took.midpoint(url.latest.unwrap_or(took))));
             url.responded_micros = now_micros;

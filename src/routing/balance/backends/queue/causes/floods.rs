@@ -6,8 +6,7 @@
 //! A URL class whose requests have turned costly, as when its cache fails, counts as a flood too.
 
 use super::{
-    FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, SLOW_URL_FACTOR, SLOW_WORK, Suspect, SuspectKind,
-    Suspects,
+    FLOOD_REQUESTS_MIN, HYSTERESIS, MAJOR_SHARE, SLOW_WORK, Suspect, SuspectKind, Suspects,
 };
 use crate::backends::auto_limit::SMALL_SIZE;
 use crate::backends::queue::claim::KeyIndex;
@@ -79,8 +78,7 @@ pub(super) fn find(
     floods
 }
 
-/// Returns the client that has most of the requests in flight, and far fewer of those that arrive.
-/// Other rules wait for costly requests to end, which may take minutes.
+/// Returns the client that has most of the requests in flight, unless it is the only one.
 pub(super) fn holder(
     demand: &DemandTable,
     loads: &KeyLoads,
@@ -94,14 +92,12 @@ pub(super) fn holder(
     let all: u32 = KeyIndex::clients().map(|key| loads.get(key)).sum();
     let rest = all.saturating_sub(loads.get(client));
     let held = loads.get(client).saturating_sub(polls);
-    let (own, others) = demand.own_and_other_requests(client);
-    // By Little's law, its requests last this many times as long.
-    let is_slower = f64::from(held) * others > SLOW_URL_FACTOR * f64::from(rest) * own;
+    let others = demand.requests_of_others(client);
     let has_most = held > rest.max(SMALL_SIZE as u32 * backends);
     let uses = demand.uses(client);
     let (url, own) = uses.max_by(|one, other| one.1.requests().total_cmp(&other.1.requests()))?;
-    let flood = Suspect::new(SuspectKind::SlowClient, url, own, WORK_MAX);
-    (has_most && is_slower && others > FLOOD_REQUESTS_MIN).then_some((client, flood))
+    let suspect = Suspect::new(SuspectKind::SlowClient, url, own, WORK_MAX);
+    (has_most && others > FLOOD_REQUESTS_MIN).then_some((client, suspect))
 }
 
 /// Returns the surge at which a suspect becomes a flood.
@@ -147,7 +143,7 @@ fn is_flooding_client(
 ) -> bool {
     let client = suspects[&key];
     // If it is the only client, it is a proxy.
-    let has_others = demand.own_and_other_requests(key).1 > FLOOD_REQUESTS_MIN;
+    let has_others = demand.requests_of_others(key) > FLOOD_REQUESTS_MIN;
     let is_costly = client.kind == SuspectKind::SlowClient
         && suspects
             .get(&client.url)

@@ -15,6 +15,7 @@ const POLLS: u64 = 3;
 const OTHER_FILES: u64 = 4;
 const MILLIS: [u64; 5] = [20, 200, 1000, 4000, 20];
 const PRESSURE: BackendPressure = BackendPressure {
+    is_any_late: false,
     loss: ClientLoss::Rare,
     is_late: false,
     is_delayed: false,
@@ -59,7 +60,6 @@ fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
         overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
         usual: Some(Duration::from_millis(MILLIS[url as usize])),
         has_response: true,
-        is_unqueued: false,
         was_behind_backlog: false,
     }
 }
