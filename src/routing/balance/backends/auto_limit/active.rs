@@ -74,29 +74,13 @@ impl ActiveLimit {
         usual_time: impl Fn(UrlClass) -> Option<Duration>,
         now: Duration,
     ) -> ActiveLimit {
-        let usual: [_; CLASSES] = std::array::from_fn(|index| usual_time((index as u64).into()));
-        // The delay would have made the others late, so until it does, they bypass the queue.
-        let may_hide_delay = |class: &UrlClass| {
-            usual[class.index()]
-                .is_none_or(|usual| !evidence.is_starved && late_after(usual) > evidence.delay)
-        };
-        let slow = ClassSet::ALL.iter().filter(may_hide_delay).collect();
-        let times = usual.map(|usual| ClassTimes::new(usual, now));
         let mut active = ActiveLimit {
             evidence,
             phase,
             began: now,
             deadline: now + DRAIN_MAX,
             congested: now,
-            classes: LimitedClasses::new(
-                if evidence.is_starved {
-                    slow
-                } else {
-                    evidence.bypassing.union(slow)
-                },
-                times,
-                evidence,
-            ),
+            classes: LimitedClasses::at_start(evidence, usual_time, now),
             windows: BackendWindows::default(),
             // So the requests of an earlier limit have lower numbers.
             newest: now.as_nanos() as u64,
@@ -104,7 +88,6 @@ impl ActiveLimit {
             traffic: TrafficTimes::new(now),
             peers: 0,
         };
-        active.classes.set_bypassing(evidence.bypassing, now);
         active.windows.cover(backend);
         active
     }
@@ -680,7 +663,7 @@ impl ActiveLimit {
     fn begin_limiting(&mut self, now: Duration) {
         self.phase = LimitPhase::Limiting;
         // A backlog that took long to drain may take as long to return.
-        self.deadline = now + (now - self.began).clamp(IDLE_MAX, HARM_MEMORY);
+        self.deadline = now + now.saturating_sub(self.began).clamp(IDLE_MAX, HARM_MEMORY);
         self.classes.restart_delays(now);
     }
 

@@ -62,6 +62,29 @@ impl LimitedClasses {
         }
     }
 
+    /// Returns the classes that are limited even before they are late. The delay would have made
+    /// the others late, so until it does, they bypass the queue.
+    pub(super) fn at_start(
+        evidence: Evidence,
+        usual_time: impl Fn(UrlClass) -> Option<Duration>,
+        now: Duration,
+    ) -> Self {
+        let usual: [_; CLASSES] = std::array::from_fn(|index| usual_time((index as u64).into()));
+        let may_hide_delay = |class: &UrlClass| {
+            usual[class.index()].is_none_or(|usual| {
+                let is_hidden =
+                    late_after(usual) > evidence.delay || evidence.bypassing.contains(*class);
+                // Starvation makes a drain free only for the classes that serve nobody.
+                is_hidden && !evidence.is_starved
+            })
+        };
+        let all = ClassSet::ALL.iter().filter(may_hide_delay).collect();
+        let times = usual.map(|usual| ClassTimes::new(usual, now));
+        let mut classes = LimitedClasses::new(all, times, evidence);
+        classes.set_bypassing(evidence.bypassing, now);
+        classes
+    }
+
     pub(super) fn all(&self) -> ClassSet {
         self.unqueued.iter().fold(self.all, ClassSet::without)
     }

@@ -9,8 +9,11 @@
 //! | starvation starts a drain | a client that was busy before its flood leaves 9 %, not 80 |
 //! | even if one client is still served | the same flood leaves 13 % |
 //! | only in a class that is usually served | long polls start it, which costs up to 46 points |
-//! | a patient client ends it | slower backends would be drained again and again |
+//! | only while no other page is served | a slower URL loses the tenth that it still served |
+//! | it holds no other class back, on any node | a healthy page gets nothing while another is slow |
+//! | not at one of several backends of a hash | that is not ejected, which costs up to 55 points |
 //! | no drain ends before a client is served | shared CPUs lose up to 7 points |
+//! | unless it is shared, and its delay has grown | the nodes pause what could be served, for good |
 //! | lost clients stop a flood | 3 of 16 floods at shared CPUs relapse |
 //!
 //! Rejected: eight lost clients in a row. Ten nodes see that by chance while half are served.

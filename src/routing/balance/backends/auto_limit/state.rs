@@ -296,18 +296,8 @@ impl LimitState {
         let is_relapse = |(delay, end)| evidence.delay >= delay && self.now < end;
         evidence.has_grown |= (is_limiting || self.relapse.is_some_and(is_relapse))
             && detector.has_late_responses(evidence.class);
-        // So is one that is slow while others can take its clients.
-        evidence.is_starved &= !evidence.has_grown
-            && !is_silent
-            && !is_limiting
-            && (scope.is_none() || spare_backend(group).is_none());
-        if evidence.is_starved {
-            let served = group
-                .history()
-                .served_pages(PAGE_MAX, TOTAL_TIME, now_micros);
-            let unserved = detector.unserved_classes();
-            evidence.is_starved = served.iter().all(|class| unserved.contains(class));
-        }
+        evidence.is_starved &= !(evidence.has_grown || is_silent || is_limiting)
+            && is_drain_free(group, scope, detector, now_micros);
         let must_drain = evidence.needs_drain() || is_silent;
         let may_test = scope.is_none() && self.now >= self.next_test;
         let (phase, backend) = match &mut self.active {
@@ -422,6 +412,21 @@ impl LimitState {
             self.logged_as = Some(Arc::clone(group.shared_name()));
         }
     }
+}
+
+/// Reports whether no page is served, and no other backend could take the clients of this `scope`.
+fn is_drain_free(
+    group: &Group,
+    scope: Option<BackendSlot>,
+    detector: &Detector,
+    now_micros: u64,
+) -> bool {
+    let served = group
+        .history()
+        .served_pages(PAGE_MAX, TOTAL_TIME, now_micros);
+    let unserved = detector.unserved_classes();
+    served.iter().all(|class| unserved.contains(class))
+        && (scope.is_none() || spare_backend(group).is_none())
 }
 
 /// Returns a backend whose requests others can take. All nodes choose the same.
