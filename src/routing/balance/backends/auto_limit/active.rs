@@ -198,6 +198,7 @@ impl ActiveLimit {
                 times.usual()
             },
             has_response: took.is_some(),
+            is_unqueued: self.classes.is_unqueued(request.class),
             was_behind_backlog: request.is_behind_backlog,
         }
     }
@@ -679,11 +680,12 @@ impl ActiveLimit {
         };
         let Some(acknowledgement) = window.acknowledge(request.number, now) else {
             // On a shared CPU, quicker requests overtake nearly all pages.
+            let is_telling = is_proved && !self.classes.is_flooded(request.class);
             let times = &mut self.classes[request.class];
             let is_late = times
                 .base()
                 .is_some_and(|base| took > self.evidence.time_max(base, 1));
-            if is_late && is_proved && !request.is_behind_backlog {
+            if is_late && is_telling && !request.is_behind_backlog {
                 times.note_too_late(took, Duration::ZERO, now);
             }
             return;

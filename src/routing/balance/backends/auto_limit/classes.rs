@@ -31,8 +31,8 @@ pub(super) struct LimitedClasses {
     /// Their responses acknowledge no earlier request.
     bypassing: ClassSet,
     bypassing_end: Duration,
-    /// Those that have overtaken a quicker class in the queue, such as short polls. They are
-    /// not limited, because their responses would acknowledge requests that are still queued.
+    /// Those that have overtaken a quicker class in the queue, such as short polls. Their
+    /// responses acknowledge and prove nothing. They stay limited, because a flood may use them.
     unqueued: ClassSet,
     /// Those that have been too late for that.
     queued: ClassSet,
@@ -86,7 +86,7 @@ impl LimitedClasses {
     }
 
     pub(super) fn all(&self) -> ClassSet {
-        self.unqueued.iter().fold(self.all, ClassSet::without)
+        self.all
     }
 
     pub(super) fn late(&self) -> ClassSet {
@@ -115,6 +115,10 @@ impl LimitedClasses {
 
     pub(super) fn set_flooded(&mut self, flooded: ClassSet) {
         self.flooded = flooded;
+    }
+
+    pub(super) fn is_flooded(&self, class: UrlClass) -> bool {
+        self.flooded.contains(class)
     }
 
     pub(super) fn longest(&self, class: UrlClass) -> Duration {

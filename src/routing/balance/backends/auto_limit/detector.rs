@@ -253,10 +253,12 @@ impl Detector {
         Some(self.bypassing(streak)).filter(|others| is_telling && !others.is_empty())
     }
 
-    /// Returns the classes that stay late for several clients, each with its overtakers.
+    /// Returns the classes that stay late for several clients, each with its overtakers. Without a
+    /// surge, they have more likely become slow by themselves.
     pub(super) fn overtaken_classes(&self) -> impl Iterator<Item = (UrlClass, ClassSet)> {
         let streaks = self.streaks.iter();
-        let telling = streaks.filter(|(_, one)| one.is_long() && one.only_client.is_none());
+        let telling =
+            streaks.filter(|(_, one)| self.has_surge && one.is_long() && one.only_client.is_none());
         telling.map(|(class, one)| (*class, one.overtakers))
     }
 

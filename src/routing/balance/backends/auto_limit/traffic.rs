@@ -26,7 +26,7 @@ use crate::backends::queue::causes::TrafficLevel;
 #[derive(Clone, Copy)]
 pub(super) struct TrafficSample {
     pub(super) level: TrafficLevel,
-    /// True unless the main causes of the overload have stopped sending.
+    /// False once the main causes of the overload have stopped sending, and nobody is held up.
     pub(super) has_causes: bool,
     /// True if requests wait for a cap, or more than briefly.
     pub(super) has_queue: bool,

@@ -271,11 +271,8 @@ impl CauseFinder {
         self.presence.review(&loads, is_present, now_micros);
     }
 
-    pub(super) fn is_held_up(&self) -> bool {
-        self.is_held_up
-    }
-
-    /// Reports whether what has caused the overload no longer sends requests.
+    /// Reports whether what has caused the overload no longer sends requests, and nothing else
+    /// holds up others.
     pub(super) fn have_gone(&self) -> bool {
         let is_unusual = |key| {
             let cause = self.found.get(&key);
@@ -285,7 +282,7 @@ impl CauseFinder {
                 one.kind != SuspectKind::UsualUrl && self.has_many_requests(one) && !may_hang
             })
         };
-        self.presence.have_causes_gone(is_unusual)
+        self.presence.have_causes_gone(is_unusual) && !self.is_held_up
     }
 
     /// Records whether others are held up. If they are although the windows are small, and no cause

@@ -64,6 +64,8 @@ pub(crate) struct WorkSample {
     pub(crate) usual: Option<Duration>,
     /// False if weir has stopped waiting, so that the request may take longer.
     pub(crate) has_response: bool,
+    /// True if its class bypasses the queue, so that it shows no delay.
+    pub(crate) is_unqueued: bool,
     /// True if it was sent while its backend had a backlog.
     pub(crate) was_behind_backlog: bool,
 }
@@ -227,7 +229,9 @@ impl DemandTable {
         let mut work = (took - delay).max(least.min(took));
         let url = self.urls.entry(claim.url()).or_default();
         url.usual = usual.or(url.usual);
-        if sample.has_response {
+        if sample.is_unqueued {
+            url.latest = None;
+        } else if sample.has_response {
             // One prompt response shows that there is no queue, but one late one may be costly.
             url.latest = Some(took.min(took.midpoint(url.latest.unwrap_or(took))));
             url.responded_micros = now_micros;

@@ -479,8 +479,7 @@ impl<H> QueueScheduler<H> {
     }
 
     pub(crate) fn restraint(&self) -> Option<Restraint> {
-        let is_needed = self.has_causes() || self.causes.is_held_up();
-        (self.caps.are_in_use() && is_needed).then(|| Restraint {
+        (self.caps.are_in_use() && self.has_causes()).then(|| Restraint {
             is_contested: self.caps.is_any_contested(),
             has_pending_pause: self.caps.is_any_pause_pending(&self.loads),
         })

@@ -175,7 +175,7 @@ impl WaitQueue {
         self.has_caps().then(|| self.lock().restraint())?
     }
 
-    /// Reports whether the main causes of an overload still send requests.
+    /// Reports whether the main causes of an overload still send requests, or others are held up.
     pub(crate) fn has_causes(&self) -> bool {
         self.lock().has_causes()
     }

@@ -60,6 +60,7 @@ fn sample(url: u64, millis: u64, delay: u64) -> WorkSample {
         overtaken: Duration::from_millis(millis.saturating_sub(MILLIS[PAGES as usize])),
         usual: Some(Duration::from_millis(MILLIS[url as usize])),
         has_response: true,
+        is_unqueued: false,
         was_behind_backlog: false,
     }
 }
