@@ -241,6 +241,12 @@ impl ActiveLimit {
         self.phase == LimitPhase::Draining && self.evidence.is_starved
     }
 
+    /// Reports whether the delay grows in spite of such a drain, so that other classes cause it.
+    pub(super) fn is_outgrown(&self) -> bool {
+        let first = self.classes.first_delay().max(self.evidence.patience);
+        self.drains_starved() && self.evidence.delay > FAR_SLOWER * first
+    }
+
     /// Reports whether a backend is the one that a test compares with the others.
     pub(super) fn tests(&self, backend: BackendSlot) -> bool {
         self.phase == LimitPhase::Testing && self.windows.covers(backend)

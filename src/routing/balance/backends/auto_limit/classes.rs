@@ -117,6 +117,10 @@ impl LimitedClasses {
         self.flooded = flooded;
     }
 
+    pub(super) fn first_delay(&self) -> Duration {
+        self.evidence.delay
+    }
+
     pub(super) fn is_flooded(&self, class: UrlClass) -> bool {
         self.flooded.contains(class)
     }

@@ -11,6 +11,7 @@
 //! | only in a class that is usually served | long polls start it, which costs up to 46 points |
 //! | only while no other page is served | a slower URL loses the tenth that it still served |
 //! | it holds no other class back, on any node | a healthy page gets nothing while another is slow |
+//! | until the delay triples | a flood of a URL that usually takes 7 s leaves 21 %, not 70 |
 //! | not at one of several backends of a hash | that is not ejected, which costs up to 55 points |
 //! | no drain ends before a client is served | shared CPUs lose up to 7 points |
 //! | unless it is shared, and its delay has grown | the nodes pause what could be served, for good |

@@ -296,6 +296,7 @@ impl LimitState {
         let is_relapse = |(delay, end)| evidence.delay >= delay && self.now < end;
         evidence.has_grown |= (is_limiting || self.relapse.is_some_and(is_relapse))
             && detector.has_late_responses(evidence.class);
+        evidence.has_grown |= self.active().is_some_and(ActiveLimit::is_outgrown);
         evidence.is_starved &= !(evidence.has_grown || is_silent || is_limiting)
             && is_drain_free(group, scope, detector, now_micros);
         let must_drain = evidence.needs_drain() || is_silent;
