@@ -248,6 +248,25 @@ fn flood_cannot_hide_among_quick_responses() {
     }
 }
 
+/// The slow URL was starved, and the nodes paused the healthy one for it.
+#[test]
+#[ignore = "takes a while"]
+fn url_that_is_slower_than_its_clients_wait_takes_no_other_down() {
+    let scenario = load(&format!(
+        "warmup = '60s'\nduration = '90s'\nnodes.count = 3\n{}\n\
+         backends = [{{ count = 3, capacity = 200, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 8, patience = '3s', kind = [\n\
+         {{ name = 'healthy', url = 1, rate = 16, patience = '5s', {} }}] }}\n\
+         failure = [{{ kind = 'delay', by = '8s', at = '60s', share = 1.0, url = 0 }}]\n\
+         group.requests_max = 'auto'",
+        work(0.1, 0.3),
+        work(1.0, 0.3),
+    ));
+    // Two thirds of the requests are for the healthy URL.
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    assert!(served > 0.6, "{served}");
+}
+
 /// The crawler counted as a flood, so the limit could not be refuted, and nearly nobody was served.
 #[test]
 #[ignore = "takes a while"]

@@ -187,7 +187,7 @@ impl ActiveLimit {
         now: Duration,
     ) -> WorkSample {
         let times = self.classes[request.class];
-        let window = self.windows.get_mut(request.backend);
+        let window = self.windows.window_mut(request.backend);
         let overtaken = window.map(|window| window.take_overtaken_time(request.number, now));
         WorkSample {
             took: took.unwrap_or(now.saturating_sub(request.sent)),
@@ -205,7 +205,7 @@ impl ActiveLimit {
 
     /// Returns the sum of the windows of these backends.
     pub(super) fn size(&self, backends: impl Iterator<Item = BackendSlot>) -> usize {
-        let windows = backends.filter_map(|backend| self.windows.get(backend));
+        let windows = backends.filter_map(|backend| self.windows.window(backend));
         windows.map(|window| window.size(self.is_proved())).sum()
     }
 
@@ -271,7 +271,7 @@ impl ActiveLimit {
 
     /// Returns how many more requests a backend may get, or 1 if it has no window.
     pub(super) fn room(&self, backend: BackendSlot, now: Duration) -> usize {
-        let window = self.windows.get(backend);
+        let window = self.windows.window(backend);
         window.map_or(1, |window| window.room(self.is_proved(), now))
     }
 
@@ -342,7 +342,7 @@ impl ActiveLimit {
 
     /// Records that a request has ended without a response that needed a worker.
     pub(super) fn withdraw(&mut self, request: SentRequest, now: Duration) {
-        if let Some(window) = self.windows.get_mut(request.backend) {
+        if let Some(window) = self.windows.window_mut(request.backend) {
             window.withdraw(request.number);
         }
         self.proof.end_check(request, now);
@@ -352,7 +352,7 @@ impl ActiveLimit {
         if request.number <= self.began.as_nanos() as u64 {
             return;
         }
-        let window = self.windows.get(request.backend);
+        let window = self.windows.window(request.backend);
         let is_next = window.is_some_and(|window| window.is_next(request.number));
         if self.classes.is_unqueued(request.class)
             || self.classes.may_bypass_queue(request.class, took, now) && !is_next
@@ -595,7 +595,7 @@ impl ActiveLimit {
     /// Reports whether a response would acknowledge the requests in a window long before they end.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass, now: Duration) -> bool {
         let expected = self.classes[class].expected();
-        let both = self.windows.get(backend).zip(expected);
+        let both = self.windows.window(backend).zip(expected);
         self.phase != LimitPhase::Testing
             && !self.classes[class].has_stale_base(now)
             && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
@@ -681,7 +681,7 @@ impl ActiveLimit {
         let is_tolerable = self.is_tolerable(request.class, took);
         let may_be_queued = self.blames_other_nodes(request.class, is_tolerable, now)
             || self.traffic.fills(self.windows.count(), now);
-        let Some(window) = self.windows.get_mut(request.backend) else {
+        let Some(window) = self.windows.window_mut(request.backend) else {
             return;
         };
         let Some(acknowledgement) = window.acknowledge(request.number, now) else {

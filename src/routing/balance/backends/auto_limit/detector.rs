@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::active::DRAIN_MAX;
 use super::peers::LimitNeed;
 use super::starvation::Starvation;
-use super::{ResponseWait, WaitEnd};
+use super::{ResponseWait, WaitOutcome};
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
 use crate::backends::queue::caps::ClientLoss;
@@ -424,7 +424,7 @@ impl Detector {
             .is_some_and(Streak::is_unusual);
         for streak in self.streaks.values_mut() {
             match &mut streak.starvation {
-                Some(one) if sample.end == WaitEnd::Wasted => one.note_wasted_response(),
+                Some(one) if sample.end == WaitOutcome::Wasted => one.note_wasted_response(),
                 _ if is_unusual => streak.starvation = None,
                 _ => {}
             }
@@ -467,14 +467,14 @@ impl Detector {
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
         match sample.end {
-            WaitEnd::Served => streak.starvation = None,
-            WaitEnd::Left if sample.is_mostly_served => {
+            WaitOutcome::Served => streak.starvation = None,
+            WaitOutcome::Left if sample.is_mostly_served => {
                 let starvation = streak
                     .starvation
                     .get_or_insert(Starvation::new(sample.client, now));
                 starvation.add_lost(sample.client, now);
             }
-            WaitEnd::Left | WaitEnd::Wasted => {}
+            WaitOutcome::Left | WaitOutcome::Wasted => {}
         }
         if sample.has_response() {
             streak.has_responses = true;

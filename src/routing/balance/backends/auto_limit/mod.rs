@@ -108,7 +108,7 @@ struct ResponseWait {
     class: UrlClass,
     client: ClientMark,
     took: Duration,
-    end: WaitEnd,
+    end: WaitOutcome,
     usual: Option<Duration>,
     /// True if working backends respond promptly to nearly all requests of its class.
     is_reliable: bool,
@@ -117,7 +117,7 @@ struct ResponseWait {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitEnd {
+enum WaitOutcome {
     Served,
     /// The client or a timeout has ended the wait.
     Left,
@@ -428,7 +428,7 @@ impl AutoLimit {
         now_micros: u64,
     ) {
         let mut sample = ResponseWait {
-            end: WaitEnd::Left,
+            end: WaitOutcome::Left,
             ..ResponseWait::new(group, backend, profile, micros)
         };
         // The usual time follows a delay that grows slowly, until no client would leave late.
@@ -571,7 +571,7 @@ impl ResponseWait {
             class: profile.class,
             client: profile.client,
             took: Duration::from_micros(micros),
-            end: WaitEnd::Served,
+            end: WaitOutcome::Served,
             is_reliable: group.history().is_prompt(profile.class),
             is_mostly_served: group.history().is_mostly_served(profile.class),
             usual: group.history().usual_time(profile.class),
@@ -579,7 +579,7 @@ impl ResponseWait {
     }
 
     fn has_response(&self) -> bool {
-        self.end != WaitEnd::Left
+        self.end != WaitOutcome::Left
     }
 
     fn is_late(&self) -> bool {
@@ -661,7 +661,7 @@ impl AbandonedWait {
 
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
         self.sample.took = Duration::from_micros(micros);
-        self.sample.end = WaitEnd::Wasted;
+        self.sample.end = WaitOutcome::Wasted;
         self.limit
             .change(now_micros, |state| state.record(&self.sample));
     }

@@ -10,11 +10,11 @@
 //! | even if one client is still served | the same flood leaves 13 % |
 //! | only in a class that is usually served | long polls start it, which costs up to 46 points |
 //! | only while no other page is served | a slower URL loses the tenth that it still served |
-//! | it holds no other class back, on any node | a healthy page gets nothing while another is slow |
+//! | it holds no other class back, on any node | a healthy page gets nothing beside a slow one |
 //! | until the delay triples | a flood of a URL that usually takes 7 s leaves 21 %, not 70 |
 //! | not at one of several backends of a hash | that is not ejected, which costs up to 55 points |
 //! | no drain ends before a client is served | shared CPUs lose up to 7 points |
-//! | unless it is shared, and its delay has grown | the nodes pause what could be served, for good |
+//! | unless it is shared, and its delay has grown | the nodes pause healthy pages for good |
 //! | lost clients stop a flood | 3 of 16 floods at shared CPUs relapse |
 //!
 //! Rejected: eight lost clients in a row. Ten nodes see that by chance while half are served.

@@ -13,7 +13,7 @@ use super::detector::{Detector, Evidence, PAGE_MAX};
 use super::peers::{LimitReport, PeerLimits};
 use super::starvation::TOTAL_TIME;
 use super::window::SentRequest;
-use super::{ResponseWait, WaitEnd};
+use super::{ResponseWait, WaitOutcome};
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, LATE_MIN, UrlClass};
 use crate::backends::queue::caps::ClientLoss;
@@ -222,7 +222,7 @@ impl LimitState {
         };
         let detector = entry.get_mut();
         // A flood can add quick requests of its own.
-        if sample.end == WaitEnd::Served
+        if sample.end == WaitOutcome::Served
             && self.last_served.insert(sample.class, sample.client) == Some(sample.client)
             && detector.is_served_alone(sample)
         {
@@ -232,11 +232,13 @@ impl LimitState {
         if let Some(active) = &mut self.active {
             match sample.end {
                 // Long polls are given up even while the backends are idle.
-                WaitEnd::Left if sample.is_reliable || sample.is_mostly_served => {
+                WaitOutcome::Left if sample.is_reliable || sample.is_mostly_served => {
                     active.note_lost_client(sample.backend, self.now);
                 }
-                WaitEnd::Left => {}
-                WaitEnd::Served | WaitEnd::Wasted => active.note_late_response(sample, self.now),
+                WaitOutcome::Left => {}
+                WaitOutcome::Served | WaitOutcome::Wasted => {
+                    active.note_late_response(sample, self.now)
+                }
             }
             // One late request may be chance, unless it is very late. A class must not join just
             // because a client has left: if it is prompt, its responses would acknowledge a flood.

@@ -32,7 +32,7 @@ fn response(client: u64, took: Duration) -> ResponseWait {
         class: page(),
         client: client.into(),
         took,
-        end: WaitEnd::Served,
+        end: WaitOutcome::Served,
         is_mostly_served: true,
         usual: Some(USUAL),
         is_reliable: true,
@@ -47,7 +47,7 @@ fn detector(lost: u64, took: impl Fn(u64) -> u64) -> Detector {
         let mut sample = response(100 + number, millis(took(number)));
         if number % 4 == 3 {
             sample.client = (number / 4 % lost).into();
-            sample.end = WaitEnd::Left;
+            sample.end = WaitOutcome::Left;
         }
         detector.record(&sample, millis(10_000 + 25 * number));
     }
@@ -117,9 +117,9 @@ fn starve(is_mostly_served: bool, served: impl Fn(u64) -> (u64, u64)) -> ClientL
     let mut state = LimitState::default();
     for number in 0..120 {
         let (client, took, end) = match number % 10 {
-            9 => (served(number).0, served(number).1, WaitEnd::Served),
-            8 => (number, 3000, WaitEnd::Wasted),
-            _ => (number, 2000, WaitEnd::Left),
+            9 => (served(number).0, served(number).1, WaitOutcome::Served),
+            8 => (number, 3000, WaitOutcome::Wasted),
+            _ => (number, 2000, WaitOutcome::Left),
         };
         let sample = ResponseWait {
             end,
@@ -374,7 +374,7 @@ fn delays_of_other_nodes_show_a_rise_only_where_requests_are_late() {
         for number in 0..40 {
             let now = millis(250 * number);
             let lost = ResponseWait {
-                end: WaitEnd::Left,
+                end: WaitOutcome::Left,
                 ..response(number, millis(own_millis))
             };
             detector.record(&lost, now);

@@ -37,11 +37,11 @@ impl BackendWindows {
         self.by_backend.len()
     }
 
-    pub(super) fn get(&self, backend: BackendSlot) -> Option<&Window> {
+    pub(super) fn window(&self, backend: BackendSlot) -> Option<&Window> {
         self.by_backend.get(&backend)
     }
 
-    pub(super) fn get_mut(&mut self, backend: BackendSlot) -> Option<&mut Window> {
+    pub(super) fn window_mut(&mut self, backend: BackendSlot) -> Option<&mut Window> {
         self.by_backend.get_mut(&backend)
     }
 
@@ -73,7 +73,7 @@ impl BackendWindows {
     /// Ends the limit for one backend of a group with affinity, if it has become slower. The others
     /// keep the base times low, so its window would never grow. Returns true if it has done so.
     pub(super) fn release_if_slower(&mut self, backend: BackendSlot, now: Duration) -> bool {
-        let is_in_vain = self.get(backend).is_some_and(|one| one.is_in_vain(now));
+        let is_in_vain = self.window(backend).is_some_and(|one| one.is_in_vain(now));
         let is_slower = is_in_vain && !self.covers_all();
         if is_slower {
             self.by_backend.remove(&backend);
@@ -92,7 +92,7 @@ impl BackendWindows {
 
     /// Reports whether a backend may still work on the requests from before the limit.
     pub(super) fn is_draining(&self, backend: BackendSlot) -> bool {
-        self.covers(backend) && !self.get(backend).is_some_and(Window::is_drained)
+        self.covers(backend) && !self.window(backend).is_some_and(Window::is_drained)
     }
 
     pub(super) fn has_response(&self) -> bool {

@@ -216,8 +216,8 @@ impl CauseFinder {
         self.causes()
     }
 
-    /// Adds the client with most requests in flight to the causes, if no flood is known. Other rules
-    /// wait for its costly requests to end, by when a shared CPU may have hundreds of them.
+    /// Adds the client with most requests in flight to the causes, if no flood is known. Other
+    /// rules wait for its costly requests to end, by when a shared CPU may have hundreds of them.
     pub(super) fn find_holder(&mut self, loads: &KeyLoads, pressure: BackendPressure) {
         let holder = floods::holder(&self.demand, loads, pressure.backends);
         let holder = holder.filter(|(_, one)| {
