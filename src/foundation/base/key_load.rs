@@ -11,7 +11,10 @@ pub const REPORTED_KEYS_MAX: usize = 32;
 pub const WHOLE_KEY_BYTES_MAX: usize = 80;
 
 /// Maximum number of [`DemandReport`]s about one group in a second.
-pub const DEMAND_REPORTS_MAX: usize = 32;
+pub const DEMAND_REPORTS_MAX: usize = 14;
+
+/// Number of counts that describe the requests in a [`DemandReport`].
+pub const DEMAND_COUNTS: usize = 9;
 
 /// The load of a key or of a group over some time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,37 +37,21 @@ pub struct GroupKeys {
     pub keys: Vec<(Box<[u8]>, KeyUsage)>,
 }
 
-/// The requests to a URL class that a node has seen under the adaptive limit since its last report.
-/// It never includes what other nodes have reported, so the reports of all can be added up.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The requests to a URL class that a node has seen since its last report. It never includes what
+/// other nodes have reported, so the reports of all can be added up.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DemandReport {
     /// Identifies the class; the same number on every node.
     pub url: u32,
-    /// The counter of a client, if only its requests are meant. The report for the whole class
-    /// includes them too.
+    /// The counter of a client, or `None` for all clients without a report of their own.
     pub client: Option<u16>,
-    /// The response time of the class before the overload; 0 if it is unknown.
-    pub usual_micros: u32,
-    /// The requests that had to wait for the limit, and those that a backend has finished.
-    pub waited: u32,
-    pub ended: u32,
-    /// The typical time that a backend has worked on one.
-    pub work_micros: u32,
-    /// The number of requests that this time is based on, in thousandths. One that has met a delay
-    /// counts less.
-    pub certainty_permille: u32,
-    pub overtaken: OvertakenReport,
-}
-
-/// For how long requests were in flight after their backend had responded to a later one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct OvertakenReport {
-    /// The number of requests, including those that were not overtaken.
-    pub requests: u32,
-    pub mean_millis: u16,
-    /// The root mean square.
-    pub rms_millis: u16,
-    pub longest_millis: u16,
+    /// True if the node is holding back that client, or else the class.
+    pub is_flood: bool,
+    /// In thousandths: the requests that have arrived and ended, their seconds in the backends,
+    /// those that were judged, late, lost and left, and the responses with their seconds.
+    pub actual: [u32; DEMAND_COUNTS],
+    /// The counts that are usual for this node in as much time.
+    pub usual: [u32; DEMAND_COUNTS],
 }
 
 impl KeyUsage {

@@ -436,6 +436,9 @@ pub struct GroupAutoLimit {
     /// How long the requests that started the limit had waited for a response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waited_micros: Option<u64>,
+    /// The number of clients and URL classes that flood control is holding back.
+    #[serde(default)]
+    pub floods: u32,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]

@@ -274,7 +274,8 @@ pub fn explain(
         explanation.choice = Some(choice(group, protocol, &visible, now_micros));
         if protocol == Protocol::Http {
             let limit = handling::adaptive_limit(group, sketch, now_micros);
-            explanation.handling.extend(limit);
+            let cap = handling::flood_cap(group, sketch, now_micros);
+            explanation.handling.extend(limit.into_iter().chain(cap));
         }
     }
     if listener.config.protocol == Protocol::Http {

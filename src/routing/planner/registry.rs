@@ -284,6 +284,11 @@ impl Registry {
         }
     }
 
+    #[must_use]
+    pub fn client_seed(&self) -> u64 {
+        self.client_limits.seed()
+    }
+
     /// Drops the counters of handovers that are not in `windows`.
     pub(super) fn keep_handovers(&mut self, windows: &BTreeSet<(Arc<str>, Duration)>) {
         self.handovers.retain(|window, _| windows.contains(window));

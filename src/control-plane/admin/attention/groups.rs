@@ -234,6 +234,15 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
             .advise(list_requests())
             .rank(group.waiting.into());
     }
+    if let Some(floods @ 1..) = group.auto_limit.as_ref().map(|limit| limit.floods) {
+        let text = match floods {
+            1 => format!("group {name} holds back a flood from one client or URL"),
+            _ => format!("group {name} holds back floods from {floods} clients or URLs"),
+        };
+        list.add(Notice, Kind::GroupLimited, text)
+            .about(subject())
+            .advise(list_requests());
+    }
     if let Some(found) = &group.backlog {
         backlog(list, group, found);
     }

@@ -62,6 +62,7 @@ pub(super) fn auto_limit(group: &Group, limit: Option<LimitStatus>) -> Option<Gr
     Some(GroupAutoLimit {
         limit: limit.and_then(LimitStatus::enforced_size),
         base_micros,
+        floods: group.auto_limit().floods().held_back(unix_micros()) as u32,
         waited_micros: limit.map(|limit| limit.patience.as_micros() as u64),
     })
 }

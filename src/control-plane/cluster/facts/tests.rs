@@ -113,7 +113,11 @@ fn measurements_that_the_previous_release_rejects_have_pages_of_their_own() {
     let mut table = FactTable::default();
     let demand = |key| {
         let reports = vec![DemandReport::default(); DEMAND_REPORTS_MAX / 2];
-        Measurement::Demand(DemandMessage { key, reports })
+        Measurement::Demand(DemandMessage {
+            is_alert: true,
+            key,
+            reports,
+        })
     };
     let node = Measurement::Node(NodeStats::default());
     let traffic = Measurement::Traffic(Box::default());

@@ -1,19 +1,21 @@
-//! The message in which a node reports the requests of a group under the adaptive limit.
+//! The message in which a node reports the requests of a group for flood control.
 
-use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport, OvertakenReport};
+use weir_base::key_load::{DEMAND_COUNTS, DEMAND_REPORTS_MAX, DemandReport};
 
 use crate::FACT_BYTES_MAX;
 use crate::wire::{MalformedValue, WireReader};
 
 const NO_CLIENT: u16 = u16::MAX;
 
-const REPORT_BYTES: usize = 36;
+const REPORT_BYTES: usize = 7 + 2 * DEMAND_COUNTS * size_of::<u32>();
 const _: () = assert!(DEMAND_REPORTS_MAX * REPORT_BYTES < FACT_BYTES_MAX);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DemandMessage {
     /// Identifies the group.
     pub key: u64,
+    /// True if the node is losing clients or holding a flood back, and needs the same reports.
+    pub is_alert: bool,
     /// Only the first [`DEMAND_REPORTS_MAX`] are sent.
     pub reports: Vec<DemandReport>,
 }
@@ -21,30 +23,19 @@ pub struct DemandMessage {
 impl DemandMessage {
     pub(crate) fn put(&self, to: &mut Vec<u8>) {
         let reports = self.reports.iter().take(DEMAND_REPORTS_MAX);
+        to.push(self.is_alert.into());
         to.push(reports.len() as u8);
         for report in reports {
-            let overtaken = report.overtaken;
             to.extend(report.url.to_be_bytes());
             to.extend(report.client.unwrap_or(NO_CLIENT).to_be_bytes());
-            let counts = [
-                report.usual_micros,
-                report.waited,
-                report.ended,
-                report.work_micros,
-                report.certainty_permille,
-                overtaken.requests,
-            ];
-            to.extend(counts.into_iter().flat_map(u32::to_be_bytes));
-            let times = [
-                overtaken.mean_millis,
-                overtaken.rms_millis,
-                overtaken.longest_millis,
-            ];
-            to.extend(times.into_iter().flat_map(u16::to_be_bytes));
+            to.push(report.is_flood.into());
+            let counts = report.actual.into_iter().chain(report.usual);
+            to.extend(counts.flat_map(u32::to_be_bytes));
         }
     }
 
     pub(crate) fn read(key: u64, from: &mut WireReader<'_>) -> Result<Self, MalformedValue> {
+        let is_alert = read_flag(from)?;
         let count = usize::from(from.u8()?);
         if count > DEMAND_REPORTS_MAX {
             return Err(MalformedValue);
@@ -52,6 +43,7 @@ impl DemandMessage {
         let reports = (0..count).map(|_| read_report(from));
         Ok(DemandMessage {
             key,
+            is_alert,
             reports: reports.collect::<Result<_, _>>()?,
         })
     }
@@ -61,16 +53,24 @@ fn read_report(from: &mut WireReader<'_>) -> Result<DemandReport, MalformedValue
     Ok(DemandReport {
         url: from.u32()?,
         client: Some(from.u16()?).filter(|client| *client != NO_CLIENT),
-        usual_micros: from.u32()?,
-        waited: from.u32()?,
-        ended: from.u32()?,
-        work_micros: from.u32()?,
-        certainty_permille: from.u32()?,
-        overtaken: OvertakenReport {
-            requests: from.u32()?,
-            mean_millis: from.u16()?,
-            rms_millis: from.u16()?,
-            longest_millis: from.u16()?,
-        },
+        is_flood: read_flag(from)?,
+        actual: read_counts(from)?,
+        usual: read_counts(from)?,
     })
+}
+
+fn read_flag(from: &mut WireReader<'_>) -> Result<bool, MalformedValue> {
+    match from.u8()? {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(MalformedValue),
+    }
+}
+
+fn read_counts(from: &mut WireReader<'_>) -> Result<[u32; DEMAND_COUNTS], MalformedValue> {
+    let mut counts = [0; _];
+    for count in &mut counts {
+        *count = from.u32()?;
+    }
+    Ok(counts)
 }

@@ -108,33 +108,23 @@ impl From<SharedBackendStats> for ZoneReport {
     }
 }
 
-/// A node's report about the adaptive limit of a group. It travels like a [`ZoneReport`].
+/// A node's report that it needs the adaptive limit of a group. It travels like a [`ZoneReport`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitMessage {
     /// Identifies the group.
     pub key: u64,
-    pub is_needed: bool,
     /// True if the limit has made the responses quick, and they still are.
     pub is_proved: bool,
-    /// The usual response time, if a response has just taken about that long.
-    pub undelayed_millis: Option<u16>,
-    /// True if the limit has just ended, because the backends have become slower.
-    pub is_refuted: bool,
-    /// If the limit is needed, how long clients waited before they gave up. Otherwise, by how much
-    /// the latest response was late, or 0 if none was.
-    pub micros: u32,
+    /// How long its clients waited before they gave up.
+    pub patience_micros: u32,
 }
 
 impl From<LimitMessage> for SharedBackendStats {
     fn from(message: LimitMessage) -> SharedBackendStats {
         SharedBackendStats {
             key: message.key,
-            in_flight: message.undelayed_millis.unwrap_or(0),
-            responses: u16::from(message.is_needed)
-                | (u16::from(message.is_proved) << 1)
-                | (u16::from(message.undelayed_millis.is_some()) << 2)
-                | (u16::from(message.is_refuted) << 3),
-            latency_micros: message.micros,
+            responses: message.is_proved.into(),
+            latency_micros: message.patience_micros,
             ..SharedBackendStats::default()
         }
     }
@@ -144,11 +134,8 @@ impl From<SharedBackendStats> for LimitMessage {
     fn from(record: SharedBackendStats) -> LimitMessage {
         LimitMessage {
             key: record.key,
-            is_needed: record.responses & 1 != 0,
-            is_proved: record.responses & 2 != 0,
-            undelayed_millis: (record.responses & 4 != 0).then_some(record.in_flight),
-            is_refuted: record.responses & 8 != 0,
-            micros: record.latency_micros,
+            is_proved: record.responses > 0,
+            patience_micros: record.latency_micros,
         }
     }
 }

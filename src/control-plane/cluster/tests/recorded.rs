@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;
-use weir_base::key_load::{DemandReport, GroupKeys, KeyUsage, OvertakenReport};
+use weir_base::key_load::{DemandReport, GroupKeys, KeyUsage};
 use weir_fixtures::recorded::Recording;
 
 use crate::facts::{Fact, FactMessage};
@@ -231,20 +231,16 @@ fn demand() -> (u64, Option<Measurement>) {
     let report = |client| DemandReport {
         url: 2,
         client,
-        usual_micros: 12,
-        waited: 3,
-        ended: 4,
-        work_micros: 5,
-        certainty_permille: 6,
-        overtaken: OvertakenReport {
-            requests: 7,
-            mean_millis: 8,
-            rms_millis: 9,
-            longest_millis: 10,
-        },
+        is_flood: true,
+        actual: [3, 4, 5, 6, 7, 8, 9, 10, 11],
+        usual: [12, 13, 14, 15, 16, 17, 18, 19, 20],
     };
     let reports = vec![report(Some(11)), report(None)];
-    let message = DemandMessage { key: 1, reports };
+    let message = DemandMessage {
+        key: 1,
+        is_alert: true,
+        reports,
+    };
     (message.key, Some(Measurement::Demand(message)))
 }
 

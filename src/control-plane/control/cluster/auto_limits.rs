@@ -1,5 +1,5 @@
-//! Passes the adaptive limits that are in force to the next process. Otherwise an upgrade during a
-//! flood would fill the backends again.
+//! Passes the adaptive limits that are in force, and the state of flood control, to the next
+//! process. Otherwise an upgrade during a flood would fill the backends again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use weir_balance::backends::floods::HandedFloods;
 use weir_balance::table::{Group, Table};
 use weir_runtime::clock::unix_micros;
 
@@ -43,9 +44,33 @@ impl AutoLimits {
             .collect()
     }
 
-    pub(super) fn take_over(&self, limits: &BTreeMap<u64, HandedAutoLimit>) {
+    pub(super) fn hand_over_floods(&self) -> BTreeMap<u64, HandedFloods> {
+        let table = self.0.lock().upgrade();
+        table
+            .iter()
+            .flat_map(|table| table.groups.iter())
+            .filter(|group| group.has_auto_limit())
+            .map(|group| {
+                (
+                    limit_key(group),
+                    group.auto_limit().floods().hand_over(unix_micros()),
+                )
+            })
+            .collect()
+    }
+
+    pub(super) fn take_over(
+        &self,
+        limits: &BTreeMap<u64, HandedAutoLimit>,
+        floods: &BTreeMap<u64, HandedFloods>,
+    ) {
         let table = self.0.lock().upgrade();
         for group in table.iter().flat_map(|table| table.groups.iter()) {
+            if group.has_auto_limit()
+                && let Some(handed) = floods.get(&limit_key(group))
+            {
+                group.auto_limit().floods().take_over(handed, unix_micros());
+            }
             if let Some(handed) = limits.get(&limit_key(group)) {
                 let limit = group.auto_limit();
                 limit.resume(

@@ -235,14 +235,21 @@ fn new_membership(me: NodeIdentity, keys: ClusterKeys) -> Membership {
 }
 
 /// Returns the secret seed of the hashes by which limits tell clients apart. The nodes of a cluster
-/// derive the same one from their key file; without a cluster it is random.
+/// derive the same one from their key file. Without a cluster it is that of the `previous`
+/// process, or random.
 ///
 /// # Errors
 /// If the key file cannot be used.
-pub fn load_client_seed(settings: Option<&weir_config::Cluster>) -> io::Result<u64> {
+pub fn load_client_seed(
+    settings: Option<&weir_config::Cluster>,
+    previous: Option<u64>,
+) -> io::Result<u64> {
     let keys = keys_for(settings, "weir hashes of clients")?;
     let seed = keys.first().and_then(|key| key.first_chunk().copied());
-    Ok(u64::from_be_bytes(seed.unwrap_or_else(random_bytes)))
+    Ok(u64::from_be_bytes(
+        seed.or(previous.map(u64::to_be_bytes))
+            .unwrap_or_else(random_bytes),
+    ))
 }
 
 /// Returns the keys that encrypt secrets in a store that nodes share; none without a cluster.

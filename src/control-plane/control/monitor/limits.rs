@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weir_balance::backends::auto_limit::{AutoLimit, LimitNeed, LimitReport};
-use weir_balance::backends::judgement::GroupHistory;
+use weir_balance::backends::auto_limit::{AutoLimit, LimitReport};
 use weir_balance::table::{Group, Table};
 use weir_cluster::{DemandMessage, LimitMessage};
 
@@ -13,7 +12,7 @@ use super::exchange::SendingOrder;
 use crate::cluster::auto_limits::limit_key;
 
 /// Maximum number of groups that are reported in a second. If more need their limit, they take
-/// turns. Delays fill the rest.
+/// turns.
 const REPORTS_MAX: usize = 256;
 
 /// The same for the requests of groups, which take up to a datagram each.
@@ -25,11 +24,11 @@ const DEMAND_BIT: u64 = 1;
 #[derive(Default)]
 pub(super) struct LimitExchange {
     /// Those of the groups and subsets with `requests_max = "auto"`.
-    limits: BTreeMap<u64, (Arc<AutoLimit>, GroupHistory)>,
+    limits: BTreeMap<u64, Arc<AutoLimit>>,
     /// Those that this node needs.
     needed: SendingOrder,
-    /// Those that apply to requests on this node.
-    active: SendingOrder,
+    /// Those whose requests any node needs for flood control.
+    alerted: SendingOrder,
 }
 
 impl LimitExchange {
@@ -41,52 +40,62 @@ impl LimitExchange {
             self.limits.remove(&message_key(group));
         }
         let added = changes.filter_map(|change| change.after);
-        for group in added.filter(|group| group.has_auto_limit()) {
+        for group in added {
+            if !group.has_auto_limit() {
+                group.auto_limit().release_floods();
+                continue;
+            }
             let limit = Arc::clone(group.auto_limit());
-            let history = group.history().clone();
-            self.limits.insert(message_key(group), (limit, history));
+            self.limits.insert(message_key(group), limit);
         }
     }
 
     /// Returns the messages of this second.
     pub(super) fn messages(&mut self, now_micros: u64) -> Vec<LimitMessage> {
-        let (needs, delays): (BTreeMap<_, _>, BTreeMap<_, _>) = self
-            .limits
-            .iter()
-            .filter_map(|(&key, (limit, _))| Some((key, to_message(key, limit, now_micros)?)))
-            .partition(|(_, message)| message.is_needed);
-        self.needed.keys = needs.keys().copied().collect();
+        let limits = self.limits.iter();
+        let reports: BTreeMap<_, _> = limits
+            .filter_map(|(&key, limit)| Some((key, limit.report(now_micros)?)))
+            .collect();
+        self.needed.keys = reports.keys().copied().collect();
         let due = self.needed.take(REPORTS_MAX).into_iter();
-        let messages = due.map(|key| needs[&key]).chain(delays.into_values());
-        messages.take(REPORTS_MAX).collect()
+        due.map(|key| to_message(key, reports[&key])).collect()
     }
 
-    /// Returns the requests under the limits that the other nodes do not know yet.
-    pub(super) fn demands(&mut self) -> Vec<DemandMessage> {
-        let limits = self.limits.iter();
-        let active = limits.filter(|(_, (limit, _))| limit.is_active());
-        self.active.keys = active.map(|(key, _)| *key).collect();
-        let messages = self.active.take(DEMANDS_MAX).into_iter().map(|key| {
-            let (limit, history) = &self.limits[&key];
+    /// Returns the requests that the other nodes need for flood control, and do not know yet.
+    pub(super) fn demands(&mut self, now_micros: u64) -> Vec<DemandMessage> {
+        let alerted = self
+            .limits
+            .iter()
+            .filter(|(_, limit)| limit.floods().must_report(now_micros));
+        self.alerted.keys = alerted.map(|(key, _)| *key).collect();
+        let messages = self.alerted.take(DEMANDS_MAX).into_iter().map(|key| {
+            let floods = self.limits[&key].floods();
             DemandMessage {
                 key: key ^ DEMAND_BIT,
-                reports: limit.report_demand(history),
+                is_alert: floods.is_alert(),
+                reports: floods.take_reports(),
             }
         });
-        messages.filter(|one| !one.reports.is_empty()).collect()
+        messages
+            .filter(|message| !message.reports.is_empty())
+            .collect()
     }
 
     pub(super) fn add_demand(&self, message: &DemandMessage, now_micros: u64) {
-        if let Some((limit, history)) = self.limits.get(&(message.key ^ DEMAND_BIT)) {
-            limit.receive_demand(&message.reports, history, now_micros);
+        if let Some(limit) = self.limits.get(&(message.key ^ DEMAND_BIT)) {
+            limit
+                .floods()
+                .add_reports(&message.reports, message.is_alert, now_micros);
         }
     }
 
     /// Passes on the message of another node, if it is about a known limit.
     pub(super) fn receive(&self, message: LimitMessage, now_micros: u64) {
-        if let Some((limit, _)) = self.limits.get(&message.key)
-            && let Some(report) = to_report(message)
-        {
+        if let Some(limit) = self.limits.get(&message.key) {
+            let report = LimitReport {
+                is_proved: message.is_proved,
+                patience: Duration::from_micros(message.patience_micros.into()),
+            };
             limit.receive(report, now_micros);
         }
     }
@@ -97,37 +106,10 @@ fn message_key(group: &Group) -> u64 {
     !limit_key(group)
 }
 
-/// Returns `None` if the limit has nothing to report.
-fn to_message(key: u64, limit: &AutoLimit, now_micros: u64) -> Option<LimitMessage> {
-    let report = limit.report(now_micros)?;
-    let (need, time) = match report {
-        LimitReport::Delay(delay) => (None, delay),
-        LimitReport::Need(need) => (Some(need), need.patience),
-        LimitReport::Refutation => (None, Duration::ZERO),
-    };
-    let undelayed = need.and_then(|need| need.undelayed);
-    Some(LimitMessage {
+fn to_message(key: u64, report: LimitReport) -> LimitMessage {
+    LimitMessage {
         key,
-        is_needed: need.is_some(),
-        is_proved: need.is_some_and(|need| need.is_proved),
-        undelayed_millis: undelayed.map(|time| time.as_millis().try_into().unwrap_or(u16::MAX)),
-        is_refuted: report == LimitReport::Refutation,
-        micros: time.as_micros().try_into().unwrap_or(u32::MAX),
-    })
-}
-
-fn to_report(message: LimitMessage) -> Option<LimitReport> {
-    let time = Duration::from_micros(message.micros.into());
-    if message.is_needed {
-        let millis = message.undelayed_millis.map(u64::from);
-        Some(LimitReport::Need(LimitNeed {
-            is_proved: message.is_proved,
-            undelayed: millis.map(Duration::from_millis),
-            patience: time,
-        }))
-    } else if message.is_refuted {
-        Some(LimitReport::Refutation)
-    } else {
-        (!time.is_zero()).then_some(LimitReport::Delay(time))
+        is_proved: report.is_proved,
+        patience_micros: report.patience.as_micros().try_into().unwrap_or(u32::MAX),
     }
 }

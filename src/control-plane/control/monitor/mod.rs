@@ -205,7 +205,7 @@ impl Monitor {
             let of_limits = limits.messages(unix_micros()).into_iter();
             let records = of_limits.map(|limit| Measurement::Backend(limit.into()));
             exchange.unsent.extend(records);
-            let demands = limits.demands().into_iter();
+            let demands = limits.demands(unix_micros()).into_iter();
             exchange.unsent.extend(demands.map(Measurement::Demand));
         }
         exchange.plan(book, measuring, now);

@@ -1,18 +1,16 @@
 //! Compares a monitor that follows changes with one that begins with the last table.
 
 use std::collections::BTreeSet;
-use std::task::Waker;
 
+use weir_balance::backends::attempt::HeldClaim;
 use weir_balance::backends::availability::ExchangeResult;
-use weir_balance::backends::queue::claim::{Claim, UrlName};
-use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, Wakeups};
+use weir_balance::backends::queue::claim::Claim;
 use weir_balance::route::site::{EndedRequest, RoutePosition};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
-use weir_base::slab::Key;
 use weir_cluster::NodeStats;
 use weir_cluster::facts::Fact as _;
-use weir_config::{Priority, QueueOrder};
+use weir_config::Priority;
 use weir_fixtures::simulated::{SeededRng, for_seeds};
 use weir_planner::compile::{Resolved, plan};
 use weir_planner::registry::Registry;
@@ -225,29 +223,22 @@ async fn adaptive_limit_stays_while_another_node_needs_it_for_the_same_group() {
 }
 
 #[tokio::test]
-async fn requests_under_an_adaptive_limit_are_reported_once_beside_its_need() {
+async fn requests_are_reported_once_to_an_alert_node_beside_the_need_for_a_limit() {
     let monitor = new_monitor();
     let table = table_with("requests_max = 'auto'\nbackends = ['10.0.0.1:80']");
     monitor.adopt(&table);
     let (group, now_micros) = (&table.groups[0], unix_micros());
     let usual = Duration::from_millis(50);
     group.auto_limit().resume(group, 4, usual, 1, now_micros);
-    let request = TicketRequest {
-        subqueue: SubqueueId {
-            is_throttled: true,
-            ..SubqueueId::new(group.slot())
-        },
-        waiter: Waiter::Client(Key::new(0, 0)),
-        claim: Claim::from_hash(7, Priority::Normal).with_class(0.into()),
-        url: UrlName::default(),
-        order: QueueOrder::Auto,
-        now_micros,
-    };
-    let wakeups = Wakeups::new(Waker::noop().clone());
-    let _ticket = group.queue().waiting.enter(request, &wakeups, 1).unwrap();
+    let mut claim = HeldClaim::new(Claim::from_hash(7, Priority::Normal).with_class(0.into()));
+    claim.begin_wait(group, true, now_micros - 500_000);
+    group
+        .auto_limit()
+        .floods()
+        .add_reports(&[], true, now_micros);
     let other = Measurement::Node(NodeStats::default());
     monitor.record(&peer(0), [other].into_iter());
-    for expected in [&[(Some(7), 1), (None, 1)][..], &[]] {
+    for expected in [&[Some(7)][..], &[]] {
         monitor.measure();
         let sent = monitor.measurements(1);
         let keys: BTreeSet<u64> = sent.iter().map(Measurement::key).collect();
@@ -256,8 +247,11 @@ async fn requests_under_an_adaptive_limit_are_reported_once_beside_its_need() {
             Measurement::Demand(message) => message.reports,
             _ => Vec::new(),
         });
-        let waited: Vec<_> = reports.map(|one| (one.client, one.waited)).collect();
-        assert_eq!(waited, expected);
+        let clients: Vec<_> = reports
+            .filter(|one| one.actual[0] > 0)
+            .map(|one| one.client)
+            .collect();
+        assert_eq!(clients, expected);
     }
 }
 

@@ -367,7 +367,8 @@ async fn create_planner(
     publisher: &Publisher,
     handed: &mut InheritedState,
 ) -> io::Result<TablePlanner> {
-    let seed = cluster::load_client_seed(config.cluster.as_ref())?;
+    let seed =
+        cluster::load_client_seed(config.cluster.as_ref(), handed.state.token_keys.client_seed)?;
     let listeners = std::mem::take(&mut handed.listeners);
     let members = config.store.iter().flat_map(StoreConfig::members);
     let (tell, mut store) = watch::channel(Vec::new());

@@ -499,7 +499,8 @@ impl Supervisor {
                     .and_then(|path| absolute(path).ok()),
                 has_stateful_rules: snapshot.document.has_stateful_rules(),
                 unsaved: UnsavedChanges::new(&snapshot),
-                token_keys: HandedKeys::new(tables.planner.issuers().fetched_sets()),
+                token_keys: HandedKeys::new(tables.planner.issuers().fetched_sets())
+                    .with_client_seed(tables.planner.client_seed()),
                 names: self.handle.names.hand_over(&snapshot.facts.resolved),
                 writers: Some(writers),
             },

@@ -198,6 +198,10 @@ impl TablePlanner {
         }
     }
 
+    pub(crate) fn client_seed(&self) -> u64 {
+        self.registry.client_seed()
+    }
+
     /// Returns the keys that verify tokens.
     pub(crate) fn issuers(&self) -> &Issuers {
         &self.registry.issuers

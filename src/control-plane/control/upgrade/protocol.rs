@@ -165,9 +165,13 @@ pub struct HandedState {
     pub writers: Option<HandedWriters>,
 }
 
-/// The keys that were fetched from the issuers of tokens, by URL.
+/// The keys that a new process cannot read from a file.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct HandedKeys {
+    /// The seed by which limits tell clients apart. weir 0.10 does not send this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) client_seed: Option<u64>,
+    /// Those that were fetched from the issuers of tokens, by URL.
     token_keys: BTreeMap<String, String>,
     /// When they were fetched, in microseconds since 1970. weir 0.10 does not send this.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -175,6 +179,13 @@ pub struct HandedKeys {
 }
 
 impl HandedKeys {
+    pub(crate) fn with_client_seed(self, seed: u64) -> HandedKeys {
+        HandedKeys {
+            client_seed: Some(seed),
+            ..self
+        }
+    }
+
     pub(crate) fn new(sets: BTreeMap<String, FetchedKeys>) -> HandedKeys {
         let mut handed = HandedKeys::default();
         for (url, set) in sets {

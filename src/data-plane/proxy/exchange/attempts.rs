@@ -161,6 +161,7 @@ impl ExchangeAttempts {
             Some(sent) => {
                 placement.send_text(&sent, upstreams.worker());
                 placement.begin_attempt(sent, upstreams.worker());
+                placement.note_sent(conns.clock.now);
             }
             None => placement.forget_attempt(),
         }

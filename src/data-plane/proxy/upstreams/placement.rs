@@ -482,6 +482,14 @@ impl Placement {
         })
     }
 
+    /// Records for flood control that a request is being sent.
+    #[inline(always)]
+    pub(crate) fn note_sent(&mut self, now: LoopTime) {
+        if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
+            held.note_sent(self.table.group(group), now.unix_micros());
+        }
+    }
+
     /// Makes `attempt` the one in flight, and counts the request for its key and, if it may become
     /// one, as a long connection.
     #[inline(always)]
@@ -721,7 +729,7 @@ impl Placement {
         wakeups: &Wakeups,
         now_micros: u64,
     ) -> Result<Ticket, LimitReached> {
-        let group = self.group().ok_or(LimitReached)?;
+        let group = self.table.group(self.group.ok_or(LimitReached)?);
         group.judge().note_waiting(now_micros);
         let pooled = url.is_some();
         let needs_new = !pooled
@@ -745,11 +753,12 @@ impl Placement {
             now_micros,
         };
         let room = shared_limits::room(group).unwrap_or(0);
-        let max = self.queue_length_max(group).saturating_add(room);
-        match queue.waiting.enter(request, wakeups, max) {
+        let max = group.queue_length_max(self.attempts.profile());
+        let total = max.saturating_add(room);
+        match queue.waiting.enter(request, wakeups, total) {
             Ok(ticket) => {
                 if let Some(held) = held_claim(&mut self.rare) {
-                    held.stop_counting();
+                    held.begin_wait(group, url.is_some(), now_micros);
                 }
                 self.attempts.wait();
                 Ok(ticket)
@@ -771,14 +780,6 @@ impl Placement {
             worker: group.transport().http2.map(|_| worker),
             backend: self.attempts.awaited_backend(group, &self.affinity),
             is_throttled: group.throttles(self.attempts.profile()),
-        }
-    }
-
-    fn queue_length_max(&self, group: &Group) -> u32 {
-        if group.waits_patiently(self.attempts.profile()) {
-            u32::MAX
-        } else {
-            group.queue().limits.length_max
         }
     }
 
@@ -840,7 +841,7 @@ impl Placement {
     pub(crate) fn keeps_slot(&self) -> bool {
         self.group().is_some_and(|group| {
             let queue = group.queue();
-            let is_lost = queue.waiting() > self.queue_length_max(group)
+            let is_lost = queue.waiting() > group.queue_length_max(self.attempts.profile())
                 && shared_limits::room(group) == Some(0);
             if is_lost {
                 group.breaker().overflows.inc(Overflow::Pending);

@@ -67,6 +67,10 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
                 page.seconds(&group_labels(facts), micros);
             }
         };
+        /// The clients and URL classes that flood control holds back, with requests_max = "auto".
+        Gauge "weir_group_floods" => values(page, groups, |facts| {
+            Some(u64::from(facts.group.auto_limit.as_ref()?.floods))
+        });
         /// Text of requests that their backend was expected to have in its cache.
         Counter "weir_group_prefix_cached_bytes_total" => values(page, groups, |facts| {
             Some(facts.prefixes.as_ref()?.sum(|worker| worker.cached_bytes.read()))

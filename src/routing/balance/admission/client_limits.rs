@@ -146,6 +146,12 @@ impl ClientLimits {
         hash_key(self.seed, limit.as_bytes())
     }
 
+    /// Returns the secret seed, for the next process.
+    #[must_use]
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
     pub(super) fn rates(&self) -> &RateTable {
         self.rates.get_or_init(RateTable::new)
     }

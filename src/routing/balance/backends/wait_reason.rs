@@ -28,7 +28,7 @@ pub fn find(
     if group.standing().awaits_checks() {
         return WaitReason::FirstChecks;
     }
-    if group.throttles(profile) {
+    if group.throttles(profile) || group.queue().waiting.has_flood_caps() {
         return WaitReason::AdaptiveLimit;
     }
     let at_backends = match awaited {

@@ -365,13 +365,13 @@ impl Group {
     }
 
     /// Returns whether new requests need a claim. Without a configured limit they need one only
-    /// under the adaptive limit, or while others wait: for a reported capacity, or for a restart.
+    /// with `"auto"`, or while others wait: for a reported capacity, or for a restart.
     #[inline]
     #[must_use]
     pub fn needs_claims(&self) -> bool {
         self.queue().fairness.is_limited()
             || self.queue().waiting.is_contended()
-            || !self.throttled_classes().is_empty()
+            || self.has_auto_limit()
     }
 
     /// Reports whether sessions, keys or tiers choose the backend, so one can fall behind alone.

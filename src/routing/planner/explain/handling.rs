@@ -82,6 +82,28 @@ pub(super) fn adaptive_limit(
     Some(format!("adaptive limit: {effect}"))
 }
 
+/// Returns the cap that flood control has for the client or the URL of a request now.
+pub(super) fn flood_cap(
+    group: &Group,
+    request: &impl RequestView,
+    now_micros: u64,
+) -> Option<String> {
+    if !group.has_auto_limit() {
+        return None;
+    }
+    let class = group
+        .history()
+        .classify(without_port(request.host()), request.path(), now_micros);
+    let claim = group
+        .queue()
+        .fairness
+        .claim_of_request(request, Priority::Normal);
+    let size = group.auto_limit().floods().cap(&claim, class, now_micros)?;
+    Some(format!(
+        "flood control: this client or URL may have {size:.1} requests in flight"
+    ))
+}
+
 /// Returns how this node divides the requests of a group among its zones.
 fn zones(group: &Group) -> Option<String> {
     if !group.policy().has_zones() {

@@ -248,6 +248,43 @@ fn flood_cannot_hide_among_quick_responses() {
     }
 }
 
+/// Such backends slow down so gradually that the adaptive limit never started.
+#[test]
+#[ignore = "takes a while"]
+fn flood_is_held_back_without_evidence_of_a_queue() {
+    let scenario = load(&format!(
+        "warmup = '150s'\nduration = '90s'\n{}\n\
+         backends = [{{ count = 2, capacity = 8, discipline = 'sharing' }}]\n\
+         traffic = {{ rate = 14, patience = '3s', kind = [\n\
+         {{ name = 'polls', url = 7, rate = 4, poll = '1s', measured = false }},\n\
+         {{ name = 'flood', url = 5, keys = 200, rate = 12, patience = '300ms', \
+         at = '30s', measured = false, {} }}] }}\n\
+         group.requests_max = 'auto'",
+        work(0.05, 0.3),
+        work(2.0, 0.3),
+    ));
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    assert!(served > 0.95, "{served}");
+}
+
+#[test]
+#[ignore = "takes a while"]
+fn new_url_is_not_blamed_for_one_that_hangs() {
+    let scenario = load(&format!(
+        "warmup = '60s'\nduration = '40s'\n{}\n\
+         backends = [{{ capacity = 600, discipline = 'queue', cancels = true }}]\n\
+         traffic = {{ rate = 20, patience = '3s', kind = [\n\
+         {{ name = 'broken', url = 7, rate = 1, measured = false }},\n\
+         {{ name = 'new', url = 1, rate = 10, patience = '10s', at = '60s', {} }}] }}\n\
+         failure = [{{ kind = 'delay', by = '60s', at = '60s', share = 1.0, url = 7 }}]\n\
+         group.requests_max = 'auto'",
+        work(0.2, 0.3),
+        work(2.0, 0.3),
+    ));
+    let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
+    assert!(result.availability() > 0.99, "{}", result.availability());
+}
+
 /// The slow URL was starved, and the nodes paused the healthy one for it.
 #[test]
 #[ignore = "takes a while"]

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use weir_balance::backends::attempt::Affinity;
+use weir_balance::backends::attempt::{Affinity, HeldClaim};
 use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, WaiterNeeds};
 use weir_balance::table::Group;
@@ -69,15 +69,18 @@ impl World<'_> {
             now_micros,
         };
         let queue = &group.queue().waiting;
-        let (length_max, timeout) = if group.waits_patiently(request.attempts.profile()) {
-            (u32::MAX, self.timeout)
+        let length_max = group.queue_length_max(request.attempts.profile());
+        let timeout = if group.waits_patiently(request.attempts.profile()) {
+            self.timeout
         } else {
-            (limits.length_max, limits.timeout.as_secs_f64())
+            limits.timeout.as_secs_f64()
         };
         let Ok(ticket) = queue.enter(ticket_request, &self.wakeups, length_max) else {
             return self.over(id, Some(Failed::Full));
         };
         request.ticket = Some(ticket);
+        let held = request.claim.insert(HeldClaim::new(ticket_request.claim));
+        held.begin_wait(group, true, now_micros);
         request.attempts.wait();
         let end = self.now + timeout;
         self.events.add(end, Event::WaitEnds(id, request.number));
@@ -134,13 +137,19 @@ impl World<'_> {
         for (sender, group) in groups.clone() {
             let limit = group.auto_limit();
             let report = limit.report(now_micros);
-            let demand = limit.report_demand(group.history());
+            let floods = limit.floods();
+            let demand = floods
+                .must_report(now_micros)
+                .then(|| floods.take_reports());
+            let is_alert = floods.is_alert();
             for (_, other) in groups.clone().filter(|(at, _)| *at != sender) {
                 let limit = other.auto_limit();
                 if let Some(report) = report {
                     limit.receive(report, now_micros);
                 }
-                limit.receive_demand(&demand, other.history(), now_micros);
+                if let Some(demand) = &demand {
+                    limit.floods().add_reports(demand, is_alert, now_micros);
+                }
             }
         }
     }

@@ -90,10 +90,9 @@ impl World<'_> {
             request.attempt.insert(guard).await_response(group, micros);
             if group.needs_claims() {
                 let claim = HeldClaim::new(request.claim(group));
-                request
-                    .claim
-                    .insert(claim)
-                    .count_in_flight(group, index, Some(profile));
+                let held = request.claim.get_or_insert(claim);
+                held.note_sent(group, micros);
+                held.count_in_flight(group, index, Some(profile));
             }
             request.met = self.present[index.index()];
             group.judge().succeeded(index, Shown::Connected);
@@ -427,6 +426,7 @@ impl World<'_> {
     pub(super) fn close(&mut self, id: u32) {
         let request = &mut self.requests[id as usize];
         request.ticket = None;
+        request.claim = None;
         request.attempt = None;
         request.attempts = Attempts::default();
         request.open = false;

@@ -251,7 +251,9 @@ impl World<'_> {
         for balancer in &mut self.balancers {
             let group = balancer.group();
             let status = group.auto_limit().status(group, now_micros);
-            if status.is_some_and(|status| status.phase != LimitPhase::Behind) {
+            if status.is_some_and(|status| status.phase != LimitPhase::Behind)
+                || group.auto_limit().floods().held_back(now_micros) > 0
+            {
                 self.outcome.limited_until = Some(self.now);
             }
             for check in balancer.tracker.turn(now) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
+use weir_balance::backends::floods::HandedFloods;
 use weir_balance::table::Table;
 use weir_cluster::quota::{LimitedSlots as _, ProcessSlots, SlotGrant, SlotUse};
 
@@ -40,6 +41,8 @@ pub struct HandedLimits {
     /// The adaptive limits that are in force.
     #[serde(default)]
     automatic: BTreeMap<u64, HandedAutoLimit>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    floods: BTreeMap<u64, HandedFloods>,
 }
 
 impl Processes {
@@ -60,7 +63,7 @@ impl LimitSharing {
 
     /// Continues with the slots of the node, except those that the old process still uses.
     pub(crate) fn take_over(&self, handed: &HandedLimits) {
-        self.automatic.take_over(&handed.automatic);
+        self.automatic.take_over(&handed.automatic, &handed.floods);
         let mut shared = self.lock();
         if let Some(processes) = &mut shared.processes {
             processes.role = ProcessRole::Main;
@@ -96,6 +99,7 @@ impl LimitSharing {
             slots: slots.unwrap_or_default(),
             uses: shared.uses(),
             automatic: self.automatic.hand_over(),
+            floods: self.automatic.hand_over_floods(),
         }
     }
 

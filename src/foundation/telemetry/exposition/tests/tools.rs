@@ -112,6 +112,7 @@ const LEFT_OUT: [(&str, &[&str]); 15] = [
         &[
             "weir_group_auto_limit",
             "weir_group_auto_limit_base_seconds",
+            "weir_group_floods",
         ],
     ),
     (

@@ -13,6 +13,7 @@ use weir_telemetry::outcome::Outcome;
 
 use super::{Attempt, Attempts, BackendPermits};
 use crate::backends::auto_limit::{AbandonedWait, LimitSlot, needed_worker};
+use crate::backends::floods::FloodSample;
 use crate::backends::judgement::{AttemptProgress, RequestProfile};
 use crate::backends::limit::Permit;
 use crate::backends::queue::claim::Claim;
@@ -38,6 +39,9 @@ pub struct HeldClaim {
     claim: Claim,
     in_flight: Option<InFlightGuard>,
     slot: Option<LimitSlot>,
+    sample: Option<Box<FloodSample>>,
+    /// True once flood control has been offered the request.
+    is_observed: bool,
 }
 
 /// The places of a request whose client has left. They stay taken until this is dropped, because
@@ -46,6 +50,7 @@ pub struct HeldClaim {
 pub struct AbandonedWork {
     in_flight: Option<InFlightGuard>,
     slot: Option<LimitSlot>,
+    sample: Option<FloodSample>,
     measurement: Option<AbandonedWait>,
     /// Those of the backend and of the group.
     permits: [Option<Permit>; 2],
@@ -159,8 +164,14 @@ impl AttemptGuard {
         if unlikely(status == 101) {
             progress.upgraded(group, self.backend, now_micros);
         }
+        let Some(claim) = claim else {
+            return;
+        };
+        if let Some(sample) = claim.sample.take() {
+            sample.responded(micros, now_micros);
+        }
         // If a hedge has lost, the slot is at its backend.
-        if let Some(slot) = claim.and_then(|claim| claim.take_slot(group))
+        if let Some(slot) = claim.take_slot(group)
             && slot.is_at(group.backends()[self.backend.index()].slot)
             && needed_worker(group, profile.class, is_served, micros)
         {
@@ -231,12 +242,17 @@ impl AttemptGuard {
             .unwrap_or(AbandonedWork::UNKNOWN)
             .min(AbandonedWork::HELD_MAX);
         let sent_micros = now_micros.saturating_sub(micros);
-        let (in_flight, slot) = claim.map_or((None, None), |claim| {
-            (claim.in_flight.take(), claim.slot.take())
+        let (in_flight, slot, sample) = claim.map_or((None, None, None), |claim| {
+            (
+                claim.in_flight.take(),
+                claim.slot.take(),
+                claim.sample.take(),
+            )
         });
         let work = AbandonedWork {
             in_flight,
-            slot: slot.map(|slot| slot.abandoned(sent_micros)),
+            slot,
+            sample: sample.map(|sample| sample.abandoned(now_micros)),
             measurement,
             permits: [self.permits.request.take(), attempts.permit.take()],
             sent_micros,
@@ -248,7 +264,7 @@ impl AttemptGuard {
             },
         };
         let holds_any = work.in_flight.is_some() || work.permits.iter().any(Option::is_some);
-        (holds_any || work.measurement.is_some()).then_some(work)
+        (holds_any || work.measurement.is_some() || work.sample.is_some()).then_some(work)
     }
 
     /// Ends all counts, and offers the free capacity to waiting requests. `claim` is `None` if the
@@ -283,12 +299,37 @@ impl HeldClaim {
             claim,
             in_flight: None,
             slot: None,
+            sample: None,
+            is_observed: false,
         }
     }
 
     #[must_use]
     pub fn claim(&self) -> Claim {
         self.claim
+    }
+
+    /// Records that it enters the queue. Flood control counts it if it `is_request`, and no relay.
+    pub fn begin_wait(&mut self, group: &Group, is_request: bool, now_micros: u64) {
+        self.stop_counting();
+        if is_request {
+            self.observe(group, now_micros);
+        }
+    }
+
+    fn observe(&mut self, group: &Group, now_micros: u64) {
+        if group.has_auto_limit() && !std::mem::replace(&mut self.is_observed, true) {
+            let floods = group.auto_limit().floods();
+            self.sample = floods.observe(group, &self.claim, now_micros).map(Box::new);
+        }
+    }
+
+    /// Records for flood control that the request is being sent.
+    pub fn note_sent(&mut self, group: &Group, now_micros: u64) {
+        self.observe(group, now_micros);
+        if let Some(sample) = &mut self.sample {
+            sample.sent(now_micros);
+        }
     }
 
     /// Counts the request as in flight for its key, unless it already is, and for the window of the
@@ -302,14 +343,19 @@ impl HeldClaim {
         let is_throttled = group.throttles(profile);
         if is_throttled && let Some(profile) = profile {
             let backend = group.backends()[backend.index()].slot;
-            self.slot = group
-                .auto_limit()
-                .take_slot(backend, profile.class, self.claim);
+            self.slot = group.auto_limit().take_slot(backend, profile.class);
         }
-        let bypasses_limit = !is_throttled
-            && !group.throttled_classes().is_empty()
-            && !group.queue().fairness.is_limited();
-        if self.in_flight.is_none() && !bypasses_limit {
+        let queue = group.queue();
+        // With `"auto"`, each request has a claim, but the shared counters are rarely needed.
+        let bypasses_limit = group.has_auto_limit()
+            && (!group.throttled_classes().is_empty()
+                || queue.waiting.has_flood_caps()
+                || !queue.waiting.is_contended());
+        let counts = is_throttled
+            || queue.fairness.is_limited()
+            || profile.is_some() && queue.waiting.has_flood_caps()
+            || !bypasses_limit;
+        if self.in_flight.is_none() && counts {
             self.in_flight = Some(group.queue().waiting.count_in_flight(&self.claim));
         }
     }
@@ -322,11 +368,10 @@ impl HeldClaim {
     /// no longer puts the other requests of its key behind.
     #[inline]
     pub(super) fn take_slot(&mut self, group: &Group) -> Option<LimitSlot> {
-        let slot = self.slot.take()?;
-        if !group.queue().fairness.is_limited() {
+        if group.has_auto_limit() && !group.queue().fairness.is_limited() {
             self.in_flight = None;
         }
-        Some(slot)
+        self.slot.take()
     }
 
     /// Takes the count of its key, so that it can outlast the request.
@@ -337,6 +382,8 @@ impl HeldClaim {
     pub fn stop_counting(&mut self) {
         self.in_flight = None;
         self.slot = None;
+        self.sample = None;
+        self.is_observed = false;
     }
 }
 
@@ -363,6 +410,7 @@ impl AbandonedWork {
         (load <= Self::TRUSTED_MAX).then(|| AbandonedWork {
             in_flight: None,
             slot: None,
+            sample: None,
             measurement: None,
             permits: std::mem::take(&mut self.permits),
             sent_micros: self.sent_micros,
@@ -408,6 +456,9 @@ impl AbandonedWork {
 
     fn record_response(&mut self, now_micros: u64) {
         let micros = now_micros.saturating_sub(self.sent_micros);
+        if let Some(sample) = self.sample.take() {
+            sample.responded(micros, now_micros);
+        }
         if let Some(measurement) = self.measurement.take() {
             measurement.responded(micros, now_micros);
         }

@@ -2,28 +2,19 @@
 //!
 //! A queue delays every request, so one prompt response ends the evidence of its URL class. A queue
 //! that grows also delays each response more than the earlier ones. A pause or a slow database does
-//! that only once, and long polls never. Where the delays show nothing, [lost
-//! clients](super::starvation) can.
+//! that only once, and long polls never.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::active::DRAIN_MAX;
-use super::peers::LimitNeed;
-use super::starvation::Starvation;
-use super::{ResponseWait, WaitOutcome};
+use super::{LimitReport, ResponseWait};
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
-use crate::backends::queue::caps::ClientLoss;
 
 /// Late responses are compared in blocks of at least this many, and of at least this duration.
-pub(super) const BLOCK_LENGTH: usize = 8;
+const BLOCK_LENGTH: usize = 8;
 const BLOCK_TIME: Duration = Duration::from_millis(500);
-
-/// During a surge of requests, this many are enough if they span this time. A flood can
-/// leave a quiet node, or the backend of a hash, only a few responses before it has none.
-const SHORT_BLOCK_LENGTH: usize = 3;
-const SHORT_BLOCK_TIME: Duration = Duration::from_secs(2);
 
 /// The delay has risen if the least of a block exceeds the median of an earlier one by a quarter.
 /// That one is up to this old, because backends that share their CPU slow down gradually. It may
@@ -41,16 +32,6 @@ const LOST_SHARE_MIN: f32 = 0.3;
 
 /// Late requests and lost clients count for this long.
 const MEMORY: Duration = Duration::from_secs(5);
-
-/// They count for up to this long if they are rare. Otherwise ten quiet nodes may never start the
-/// limit. The price is that they also start it when a nearly full database becomes slower.
-const MEMORY_MAX: Duration = Duration::from_secs(20);
-
-/// Only a class that usually takes less than this shows anything by its silence.
-pub(crate) const PAGE_MAX: Duration = Duration::from_secs(4);
-
-/// A response may come from a cache if its class usually takes this many times as long.
-const CACHE_FACTOR: u32 = 4;
 
 /// The late requests of a group, or of one backend.
 #[derive(Default)]
@@ -70,11 +51,6 @@ pub(super) struct Detector {
     lost: Vec<LostClient>,
     /// The first clients that were seen at all.
     seen: Vec<ClientMark>,
-    /// The delay of the latest response, until it is reported to the other nodes.
-    unreported: Option<Duration>,
-    /// True if the group has a surge of requests, and the second in which that was checked.
-    has_surge: bool,
-    surge_second: u64,
 }
 
 /// The requests of a class since its last prompt response.
@@ -91,8 +67,6 @@ struct Streak {
     sent: Duration,
     /// The least by which they have lately exceeded the usual time.
     delay: Duration,
-    /// The longest time that one has taken.
-    longest: Duration,
     /// How often the delay has risen. It never falls, because clients that leave hide the rest of
     /// the rise.
     rises: u8,
@@ -101,9 +75,6 @@ struct Streak {
     only_client: Option<ClientMark>,
     /// The classes that have had a similar delay meanwhile, and then a prompt response.
     ended: ClassSet,
-    /// The classes that have had a far quicker response to a request that was sent meanwhile.
-    overtakers: ClassSet,
-    starvation: Option<Starvation>,
 }
 
 struct LostClient {
@@ -128,18 +99,11 @@ pub(super) struct Evidence {
     pub(super) bypassing: ClassSet,
     /// True if the delay has kept growing, and false if it came at once.
     pub(super) has_grown: bool,
-    /// True if it has not, but the backends work only for clients that have left.
-    pub(super) is_starved: bool,
     /// True if it is enough only together with the report of another node.
     pub(super) is_from_peer: bool,
 }
 
 impl Evidence {
-    /// Reports whether all backends should drain, without a test on one of them.
-    pub(super) fn needs_drain(self) -> bool {
-        self.has_grown || self.is_starved
-    }
-
     /// Returns how long a request that needs `base` may take under a window of this size. A small
     /// window tolerates a longer queue, or the node with the lowest base would starve (Kumar et
     /// al., "Swift", 2020).
@@ -153,69 +117,25 @@ impl Detector {
         if self.seen.len() < CLIENTS_MIN && !self.seen.contains(&sample.client) {
             self.seen.push(sample.client);
         }
-        self.lost_share += (f32::from(!sample.has_response()) - self.lost_share) / 32.0;
-        self.note_overtaking(sample, now);
-        let delay = self.extend_streak(sample, now);
-        if self.is_patient(sample) && sample.has_response() {
-            self.note_slow_response(sample);
-        }
-        match (delay, sample.has_response()) {
+        self.lost_share += (f32::from(!sample.has_response) - self.lost_share) / 32.0;
+        match (self.extend_streak(sample, now), sample.has_response) {
             (Some(delay), true) => {
-                if self
-                    .streaks
-                    .get(&sample.class)
-                    .is_some_and(Streak::is_unusual)
-                {
-                    self.unreported = Some(delay);
-                }
                 // The delays of polls would hide the rise of the pages.
-                if self.streaks.get(&sample.class).is_some_and(Streak::is_page)
-                    || !self.has_late_page()
-                {
+                if self.streaks[&sample.class].is_page() || !self.has_reliable_class() {
                     self.add_response(sample.class, delay, now);
                 }
             }
             (Some(_), false) => self.add_lost(sample, now),
-            // A flood that leaves early has no usual time, but most of the responses.
-            (None, true) if sample.usual.or(self.usual_time(sample.class)).is_none() => {
-                self.record_peer_delay(sample.took, now)
-            }
-            (None, true) => self.end_streak(sample),
+            (None, true) => self.end_streak(sample.class),
             (None, false) => {}
-        }
-    }
-
-    /// Asks whether the group `has_surge`, at most once a second.
-    pub(super) fn check_surge(&mut self, has_surge: impl FnOnce() -> bool, now: Duration) {
-        if self.surge_second != now.as_secs() {
-            self.surge_second = now.as_secs();
-            self.has_surge = has_surge();
-        }
-    }
-
-    /// Returns a delay that the other nodes have not got yet.
-    pub(super) fn take_delay(&mut self) -> Option<Duration> {
-        self.unreported.take()
-    }
-
-    /// Counts the delay of another node like a response, if requests are late here too, and this
-    /// node has too few responses of its own.
-    pub(super) fn record_peer_delay(&mut self, delay: Duration, now: Duration) {
-        let late = self.streaks.iter().filter(|(_, one)| one.is_unusual());
-        if let Some((&class, streak)) = late.max_by_key(|(_, streak)| streak.length)
-            && now > streak.responded + BLOCK_TIME
-        {
-            self.add_response(class, delay, now);
         }
     }
 
     /// Forgets what is too old to count.
     pub(super) fn expire(&mut self, now: Duration) {
         self.streaks
-            .retain(|_, streak| now < streak.updated + streak.memory());
-        let memory = self.streaks.values().map(Streak::memory).max();
-        self.lost
-            .retain(|lost| now < lost.left + memory.unwrap_or(MEMORY));
+            .retain(|_, streak| now < streak.updated + MEMORY);
+        self.lost.retain(|lost| now < lost.left + MEMORY);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -238,13 +158,6 @@ impl Detector {
         late.map(|(class, _)| *class).collect()
     }
 
-    /// Returns the late classes that serve no clients, so that they lose nothing in a drain.
-    pub(super) fn unserved_classes(&self) -> ClassSet {
-        let streaks = self.streaks.iter();
-        let unserved = streaks.filter(|(_, one)| one.loss() > ClientLoss::Rare);
-        unserved.map(|(class, _)| *class).collect()
-    }
-
     /// Returns the classes that have late and prompt requests while `class` has only late ones.
     /// Long polls show nothing, and neither does one client, which may ask for costly work.
     pub(super) fn classes_that_bypass(&self, class: UrlClass) -> Option<ClassSet> {
@@ -253,35 +166,8 @@ impl Detector {
         Some(self.bypassing(streak)).filter(|others| is_telling && !others.is_empty())
     }
 
-    /// Returns the classes that stay late for several clients, each with its overtakers. Without a
-    /// surge, they have more likely become slow by themselves.
-    pub(super) fn overtaken_classes(&self) -> impl Iterator<Item = (UrlClass, ClassSet)> {
-        let streaks = self.streaks.iter();
-        let telling =
-            streaks.filter(|(_, one)| self.has_surge && one.is_long() && one.only_client.is_none());
-        telling.map(|(class, one)| (*class, one.overtakers))
-    }
-
-    /// Returns the worst loss of any class. One client that cancels its requests is none.
-    pub(super) fn loss(&self) -> ClientLoss {
-        let worst = self.streaks.values().map(Streak::loss).max();
-        let clients_min = match worst {
-            Some(ClientLoss::Total) => self.seen.len(),
-            _ => CLIENTS_MIN,
-        };
-        worst
-            .filter(|_| self.lost.len() >= clients_min)
-            .unwrap_or_default()
-    }
-
     pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
         Some(self.streaks.get(&class)?.usual)
-    }
-
-    /// Returns the longest time of each late class. Any request whose client has left may be long.
-    pub(super) fn longest_times(&self) -> impl Iterator<Item = (UrlClass, Duration)> {
-        let streaks = self.streaks.iter();
-        streaks.map(|(class, one)| (*class, one.longest))
     }
 
     /// Returns when the newest late request of a class was sent, if none was prompt since.
@@ -289,53 +175,33 @@ impl Detector {
         Some(self.streaks.get(&class)?.sent)
     }
 
-    /// Reports whether a class is late, but has had responses meanwhile.
-    pub(super) fn has_late_responses(&self, class: UrlClass) -> bool {
-        self.streaks
-            .get(&class)
-            .is_some_and(|streak| streak.has_responses)
-    }
-
-    /// Reports whether the responses to abandoned requests could show a growing delay. Under the
-    /// key, a quiet node does not wait for a long streak, while its backlog outgrows a drain.
-    pub(super) fn awaits_responses(&self, has_key: bool) -> bool {
-        self.streaks.values().any(|streak| {
-            let is_early =
-                has_key && (streak.is_unusual() && streak.has_lasted() || streak.is_page());
-            streak.has_responses || streak.was_reliable && streak.is_long() || is_early
-        })
+    /// Reports whether the responses to abandoned requests could show a growing delay.
+    pub(super) fn awaits_responses(&self) -> bool {
+        let mut streaks = self.streaks.values();
+        streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
     }
 
     /// Reports whether several clients give up on a class that has had no response for so long that
-    /// a backlog would be too long to measure. `silence` returns that time for the whole group,
-    /// without the classes that usually take longer than its argument.
-    pub(super) fn is_unanswered(&self, silence: impl Fn(Duration) -> Duration) -> bool {
-        let mut pages = self
-            .streaks
-            .values()
-            .filter(|one| one.is_page() && one.is_long());
-        self.lost.len() == CLIENTS_MIN
-            && pages.any(|streak| {
-                // Slower requests that get responses may be polls, which need no worker.
-                let has_none = streak.updated >= streak.responded + DRAIN_MAX;
-                let usual_max = if has_none { PAGE_MAX } else { Duration::MAX };
-                streak.updated >= streak.began + DRAIN_MAX && silence(usual_max) >= DRAIN_MAX
-            })
-    }
-
-    pub(super) fn has_late_page(&self) -> bool {
-        self.streaks
-            .values()
-            .any(|one| one.was_reliable && one.is_page())
+    /// a backlog would be too long to measure. Long polls can do that by chance.
+    pub(super) fn is_unanswered(&self, class: UrlClass) -> bool {
+        self.streaks.get(&class).is_some_and(|streak| {
+            streak.updated >= streak.responded + DRAIN_MAX
+                && streak.usual.as_millis() < POLL_MILLIS_MIN.into()
+                && self.lost.len() == CLIENTS_MIN
+        })
     }
 
     /// Reports whether the delay has just risen, and loses more than a few impatient clients.
     pub(super) fn is_collapsing(&self, now: Duration) -> bool {
-        now < self.risen + LEVEL_TIME && self.lost_share > LOST_SHARE_MIN
+        now < self.risen + LEVEL_TIME && self.loses_many()
     }
 
-    /// Returns the best evidence of a queue. Only a class that was reliable or is starved can show
-    /// a sudden delay, because long polls look the same.
+    pub(super) fn loses_many(&self) -> bool {
+        self.lost_share > LOST_SHARE_MIN
+    }
+
+    /// Returns the best evidence of a queue. Only a class that was reliable can show a sudden
+    /// delay, because long polls look the same.
     pub(super) fn evidence(&self) -> Option<Evidence> {
         if self.lost.len() < self.seen.len() {
             return None;
@@ -343,9 +209,8 @@ impl Detector {
         let (&class, streak) = self
             .streaks
             .iter()
-            .filter(|(_, streak)| self.is_enough(streak.length, streak.began, streak.updated))
-            .filter(|(_, streak)| streak.has_grown() || streak.was_reliable || streak.is_starved())
-            .max_by_key(|(_, streak)| (streak.has_grown(), streak.is_starved(), streak.length))?;
+            .filter(|(_, streak)| streak.is_long() && (streak.has_grown() || streak.was_reliable))
+            .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
         let mut lost_work: Vec<_> = self.lost.iter().map(|lost| lost.usual).collect();
         lost_work.sort_unstable();
         Some(Evidence {
@@ -356,28 +221,21 @@ impl Detector {
             work: *lost_work.get(lost_work.len() / 2)?,
             bypassing: self.bypassing(streak),
             has_grown: streak.has_grown(),
-            is_starved: streak.is_starved() && !streak.has_grown(),
             is_from_peer: false,
         })
     }
 
     /// Returns the evidence that `class` waits in the queue that another node has found.
-    pub(super) fn confirm(&self, need: LimitNeed, class: UrlClass) -> Option<Evidence> {
+    pub(super) fn confirm(&self, report: LimitReport, class: UrlClass) -> Option<Evidence> {
         let streak = self.streaks.get(&class)?;
-        // A quiet node may not have learned which classes are reliable, and uses each only rarely.
-        let telling = self.streaks.values().filter(|one| one.may_show_queue());
-        let late: usize = telling.map(|one| one.length).sum();
-        (streak.may_show_queue() && late > 1
-            || streak.is_long() && (streak.is_page() || !self.lost.is_empty()))
-        .then(|| Evidence {
+        (streak.is_page() && streak.length > 1 || streak.is_long()).then(|| Evidence {
             class,
             usual: streak.usual,
-            delay: streak.delay.max(need.patience),
-            patience: need.patience,
+            delay: streak.delay.max(report.patience),
+            patience: report.patience,
             work: streak.usual,
             bypassing: self.bypassing(streak),
             has_grown: true,
-            is_starved: false,
             is_from_peer: true,
         })
     }
@@ -387,48 +245,6 @@ impl Detector {
         let is_late = |class| self.streaks.get(&class).is_some_and(Streak::is_long);
         let ended = streak.ended.iter();
         ended.filter(|class| !is_late(*class)).collect()
-    }
-
-    /// Reports whether a response has gone to the only client that its class still serves.
-    pub(super) fn is_served_alone(&mut self, sample: &ResponseWait) -> bool {
-        let is_patient = self.is_patient(sample);
-        let streak = self.streaks.get_mut(&sample.class);
-        let starvation = streak.and_then(|streak| streak.starvation.as_mut());
-        !is_patient && starvation.is_some_and(|one| one.outlasts(sample.client))
-    }
-
-    /// Reports whether a wait has lasted longer than that of a lost client.
-    fn is_patient(&self, sample: &ResponseWait) -> bool {
-        self.lost.iter().any(|lost| lost.waited < sample.took)
-    }
-
-    fn note_overtaking(&mut self, sample: &ResponseWait, now: Duration) {
-        for (class, streak) in &mut self.streaks {
-            let has_overtaken = now >= streak.began + sample.took && 2 * sample.took < streak.delay;
-            if sample.has_response()
-                && has_overtaken
-                && *class != sample.class
-                && streak.is_unusual()
-            {
-                streak.overtakers = streak.overtakers.with(sample.class);
-            }
-        }
-    }
-
-    /// Records a response that has taken longer than some clients wait. If it has reached a patient
-    /// one, a drain would not be free.
-    fn note_slow_response(&mut self, sample: &ResponseWait) {
-        let is_unusual = self
-            .streaks
-            .get(&sample.class)
-            .is_some_and(Streak::is_unusual);
-        for streak in self.streaks.values_mut() {
-            match &mut streak.starvation {
-                Some(one) if sample.end == WaitOutcome::Wasted => one.note_wasted_response(),
-                _ if is_unusual => streak.starvation = None,
-                _ => {}
-            }
-        }
     }
 
     /// Adds a request to the streak of its class, and returns its delay. Returns `None` if it was
@@ -448,35 +264,16 @@ impl Detector {
             responded: now,
             sent: Duration::ZERO,
             delay,
-            longest: sample.took,
             rises: 0,
             has_responses: false,
             only_client: Some(sample.client),
             ended: ClassSet::default(),
-            overtakers: ClassSet::default(),
-            starvation: None,
         });
         streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
-        let most = if sample.has_response() {
-            sample.took
-        } else {
-            DRAIN_MAX
-        };
-        streak.longest = streak.longest.max(most);
         streak.updated = now;
         streak.sent = streak.sent.max(now.saturating_sub(sample.took));
-        match sample.end {
-            WaitOutcome::Served => streak.starvation = None,
-            WaitOutcome::Left if sample.is_mostly_served => {
-                let starvation = streak
-                    .starvation
-                    .get_or_insert(Starvation::new(sample.client, now));
-                starvation.add_lost(sample.client, now);
-            }
-            WaitOutcome::Left | WaitOutcome::Wasted => {}
-        }
-        if sample.has_response() {
+        if sample.has_response {
             streak.has_responses = true;
             streak.responded = now;
         }
@@ -486,13 +283,8 @@ impl Detector {
         Some(delay)
     }
 
-    /// Forgets the late responses of a class, which would hide the rise of the others. A cache hit
-    /// does not show that its queue has gone.
-    fn end_streak(&mut self, prompt: &ResponseWait) {
-        let class = prompt.class;
-        if self.usual_time(class) > Some(CACHE_FACTOR * prompt.took) {
-            return;
-        }
+    /// Forgets the late responses of a class, which would hide the rise of the others.
+    fn end_streak(&mut self, class: UrlClass) {
         let Some(ended) = self.streaks.remove(&class) else {
             return;
         };
@@ -511,12 +303,6 @@ impl Detector {
         self.streaks.values().any(|streak| streak.was_reliable)
     }
 
-    /// Reports whether this many late requests between `first` and `last` make a block.
-    fn is_enough(&self, length: usize, first: Duration, last: Duration) -> bool {
-        length >= BLOCK_LENGTH && last >= first + BLOCK_TIME
-            || self.has_surge && length >= SHORT_BLOCK_LENGTH && last >= first + SHORT_BLOCK_TIME
-    }
-
     fn add_response(&mut self, class: UrlClass, delay: Duration, now: Duration) {
         if self.block.is_empty() {
             self.block_began = now;
@@ -525,11 +311,7 @@ impl Detector {
         if self.block.len() < 8 * BLOCK_LENGTH {
             self.block.push((delay, class));
         }
-        // A short block can rise by chance, which does little harm once all clients give up.
-        let patience = self.lost.iter().map(|lost| lost.waited).max();
-        let loses_all = patience.is_some_and(|patience| delay > patience);
-        let length = self.block.len();
-        if !self.is_enough(length, self.block_began, now) || length < BLOCK_LENGTH && !loses_all {
+        if self.block.len() < BLOCK_LENGTH || now < self.block_began + BLOCK_TIME {
             return;
         }
         self.block.sort_unstable();
@@ -586,52 +368,14 @@ impl Detector {
 }
 
 impl Streak {
-    /// Reports whether it is more than chance: a reliable class was late twice in a row.
-    fn is_unusual(&self) -> bool {
-        self.was_reliable && self.length > 1
-    }
-
-    /// Reports whether its class is reliable, or usually too quick for a long poll.
-    fn may_show_queue(&self) -> bool {
+    /// Reports whether its class is reliable, or usually too quick for a long poll. A quiet node
+    /// may not have learned which classes are reliable.
+    fn is_page(&self) -> bool {
         self.was_reliable || self.usual.as_millis() < POLL_MILLIS_MIN.into()
     }
 
-    /// Returns the time in which a block of its requests is expected. Long polls are always late,
-    /// so that they would add up to a streak however rare they are.
-    fn memory(&self) -> Duration {
-        if !self.has_responses && self.is_page() {
-            return DRAIN_MAX;
-        }
-        if !self.was_reliable {
-            return MEMORY;
-        }
-        let lasted = self.updated.saturating_sub(self.began);
-        let gap = lasted.checked_div(self.length.saturating_sub(1) as u32);
-        gap.map_or(MEMORY_MAX, |gap| BLOCK_LENGTH as u32 * gap)
-            .clamp(MEMORY, MEMORY_MAX)
-    }
-
-    fn loss(&self) -> ClientLoss {
-        self.starvation
-            .as_ref()
-            .map(Starvation::loss)
-            .unwrap_or_default()
-    }
-
-    fn is_starved(&self) -> bool {
-        self.loss() == ClientLoss::Total
-    }
-
-    fn is_page(&self) -> bool {
-        self.usual < PAGE_MAX
-    }
-
     fn is_long(&self) -> bool {
-        self.length >= BLOCK_LENGTH && self.has_lasted()
-    }
-
-    fn has_lasted(&self) -> bool {
-        self.updated >= self.began + BLOCK_TIME
+        self.length >= BLOCK_LENGTH && self.updated >= self.began + BLOCK_TIME
     }
 
     fn has_grown(&self) -> bool {

@@ -10,57 +10,38 @@
 //! exceed a window by one each.
 
 mod active;
-mod class_times;
-mod classes;
 mod detector;
 mod peers;
-mod proof;
-mod starvation;
 mod state;
 #[cfg(test)]
 mod tests;
-mod traffic;
 mod window;
-mod windows;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use weir_base::cold::unlikely;
 use weir_base::id::{BackendIndex, BackendSlot};
-use weir_base::key_load::DemandReport;
 use weir_config::RequestsMax;
 use weir_state::LimitPhase;
 
-use self::active::{ActiveLimit, DRAIN_MAX, IDLE_MAX};
+use self::active::{ActiveLimit, Conclusion, DRAIN_MAX, IDLE_MAX, SentRequest};
 use self::detector::Evidence;
-pub(super) use self::detector::PAGE_MAX;
-pub use self::peers::{LimitNeed, LimitReport};
-use self::state::{Conclusion, LimitState, SlotEnd};
-use self::traffic::TrafficSample;
-use self::window::SentRequest;
-pub(super) use self::windows::SMALL_SIZE;
-use super::attempt::AbandonedWork;
+pub use self::peers::LimitReport;
+use self::state::LimitState;
 use super::availability::ClientMark;
-use super::judgement::{ClassSet, GroupHistory, LATE_MIN, RequestProfile, UrlClass, late_after};
+use super::floods::FloodControl;
+use super::judgement::{ClassSet, LATE_MIN, RequestProfile, UrlClass, late_after};
 use super::policy::NoPick;
-use super::queue::caps::BackendPressure;
-use super::queue::claim::Claim;
 use super::queue::{FreedCapacity, WaitQueue};
 use crate::table::Group;
 
 /// After a prompt response, late ones are ignored for this long, so that the slow tail of a busy
 /// group takes the lock only a few times a second.
 const CALM_MICROS: u64 = 100_000;
-
-/// A request may be a long poll if it takes this long, and the times of its class vary widely.
-const POLL_MIN: Duration = Duration::from_secs(1);
-
-/// The same for a class with steady times.
-const STEADY_POLL_MIN: Duration = AbandonedWork::HELD_MAX;
 
 /// The most abandoned requests whose responses are awaited only to measure them.
 const MEASURED_MAX: u32 = 128;
@@ -72,15 +53,13 @@ pub struct AutoLimit {
     /// responses are evidence.
     limited: AtomicU64,
     watched: AtomicU64,
-    /// Another copy: true while other nodes leave only small windows to this one.
-    is_crowded: AtomicBool,
-    /// The second of the last change, if it has left a late page or an active limit; otherwise 0.
-    behind_second: AtomicU64,
     /// The abandoned requests that count against [`MEASURED_MAX`].
     measured: AtomicU32,
     /// When prompt responses last ended all evidence.
     calm_micros: AtomicU64,
     state: Mutex<LimitState>,
+    /// Allocated at its first use, because most groups do not have the key.
+    floods: OnceLock<Arc<FloodControl>>,
 }
 
 /// The state of a group whose backends do not keep up.
@@ -108,21 +87,11 @@ struct ResponseWait {
     class: UrlClass,
     client: ClientMark,
     took: Duration,
-    end: WaitOutcome,
+    /// False if the client or a timeout has ended it.
+    has_response: bool,
     usual: Option<Duration>,
     /// True if working backends respond promptly to nearly all requests of its class.
     is_reliable: bool,
-    /// True if most clients of its class have been served over the last minutes.
-    is_mostly_served: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitOutcome {
-    Served,
-    /// The client or a timeout has ended the wait.
-    Left,
-    /// The response has come after that.
-    Wasted,
 }
 
 /// The slot of one request in the window of its backend; returned on drop.
@@ -130,9 +99,7 @@ pub(super) struct LimitSlot {
     limit: Arc<AutoLimit>,
     /// `None` once it was returned.
     request: Option<SentRequest>,
-    claim: Claim,
-    /// When the backend got the whole request, if its client has left since.
-    uploaded_micros: Option<u64>,
+    is_behind_backlog: bool,
 }
 
 /// An abandoned request whose response will show how long the queue of its backend is.
@@ -150,11 +117,10 @@ impl AutoLimit {
             queue: queue.clone(),
             limited: AtomicU64::new(0),
             watched: AtomicU64::new(0),
-            is_crowded: AtomicBool::new(false),
-            behind_second: AtomicU64::new(0),
             measured: AtomicU32::new(0),
             calm_micros: AtomicU64::new(0),
             state: Mutex::default(),
+            floods: OnceLock::new(),
         }
     }
 
@@ -201,7 +167,6 @@ impl AutoLimit {
             work: usual,
             bypassing: ClassSet::default(),
             has_grown: true,
-            is_starved: false,
             is_from_peer: false,
         };
         let size = size as f32 / group.backends().len().max(1) as f32;
@@ -213,50 +178,36 @@ impl AutoLimit {
         });
     }
 
-    /// Returns the report of this second for the other nodes of a cluster, if there is one.
+    /// Returns what the other nodes of a cluster must be told once a second, if anything.
     #[must_use]
     pub fn report(&self, now_micros: u64) -> Option<LimitReport> {
-        if !self.is_active() && self.watched.load(Relaxed) == 0 {
+        if !self.is_active() {
             return None;
         }
-        self.change(now_micros, LimitState::report)
+        self.change(now_micros, |state| state.active()?.report(state.now()))
     }
 
-    /// Records the report of another node. While that needs the limit, two late requests start it
-    /// here, and a proved one stays in force.
+    /// Records the report of another node. While it counts, two late requests start the limit here,
+    /// and a proved limit stays in force.
     pub fn receive(&self, report: LimitReport, now_micros: u64) {
-        if self.change(now_micros, |state| state.receive(report)) {
-            self.queue.open();
-        }
+        self.change(now_micros, |state| state.receive(report));
+    }
+
+    #[must_use]
+    pub fn floods(&self) -> &Arc<FloodControl> {
+        self.floods
+            .get_or_init(|| Arc::new(FloodControl::new(&self.queue)))
     }
 
     /// Reports whether it applies to any request.
-    #[must_use]
-    pub fn is_active(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         !self.limited_classes().is_empty()
     }
 
-    /// Returns the requests that the other nodes do not know yet. They need those to find the
-    /// causes of the overload. `history` is that of the group.
-    #[must_use]
-    pub fn report_demand(&self, history: &GroupHistory) -> Vec<DemandReport> {
-        if !self.is_active() {
-            return Vec::new();
-        }
-        self.queue.with_demand(|table| table.take_reports(history))
-    }
-
-    /// Adds the requests of another node to those of this one, while the limit is active.
-    pub fn receive_demand(
-        &self,
-        reports: &[DemandReport],
-        history: &GroupHistory,
-        now_micros: u64,
-    ) {
-        if self.is_active() {
-            self.change(now_micros, LimitState::note_follower);
-            self.queue
-                .with_demand(|table| table.add_reports(reports, history, now_micros));
+    /// Ends flood control, because the newest table has the group without the key.
+    pub fn release_floods(&self) {
+        if let Some(floods) = self.floods.get() {
+            floods.turn_off();
         }
     }
 
@@ -271,43 +222,33 @@ impl AutoLimit {
         }
     }
 
-    /// Lets time pass while requests wait: probes become due, and deadlines pass. Returns the
-    /// state of the backends, if the limit uses caps now.
-    pub(super) fn run_timers(&self, now_micros: u64) -> Option<BackendPressure> {
+    /// Lets time pass while requests wait: probes become due, and deadlines pass.
+    pub(super) fn run_timers(&self, now_micros: u64) {
+        // Requests that wait for a cap show nothing about the windows.
+        let waits_for_cap = self
+            .floods
+            .get()
+            .is_some_and(|floods| floods.held_back(now_micros) > 0);
         if !self.is_active() {
-            return None;
+            return;
         }
         let is_awaited = self
             .queue
             .has_any_subqueue(|subqueue| subqueue.is_throttled);
-        let restraint = self.queue.restraint();
         let congestion = self.queue.congestion(now_micros);
-        // Requests that wait for a cap show nothing about the windows. A flood that leaves at once
-        // lets the queue run empty now and then.
-        let has_caps = self.queue.has_caps();
-        let is_congested = !has_caps
-            && congestion.is_some_and(|queue| queue.lasted >= IDLE_MAX || queue.is_newest_first);
-        let traffic = TrafficSample {
-            level: self.queue.traffic(),
-            has_causes: self.queue.has_causes(),
-            has_queue: congestion.is_some() || is_awaited && has_caps,
-            abandoned: self.measured.load(Relaxed),
-        };
+        let is_congested =
+            congestion.is_some_and(|queue| queue.lasted >= IDLE_MAX || queue.is_newest_first);
         self.change(now_micros, |state| {
-            let (now, loss) = (state.now(), state.loss());
-            let active = state.active_mut()?;
-            active.note_traffic(traffic, now);
-            if let Some(restraint) = restraint {
-                active.note_restraint(restraint, now);
-            }
-            if is_awaited {
-                active.note_waiting(is_congested, now);
+            let now = state.now();
+            if is_awaited && let Some(active) = state.active_mut() {
+                if !waits_for_cap {
+                    active.note_waiting(is_congested, now);
+                }
                 // A quick request may be admitted to a window that has no room for others.
                 let room = active.total_room(now).max(1);
                 self.queue.release_many(FreedCapacity::Request, room as u32);
             }
-            active.pressure(loss, now)
-        })
+        });
     }
 
     /// Returns how soon clients give up, if they do so while the delay keeps rising. This does not
@@ -324,18 +265,6 @@ impl AutoLimit {
         let state = self.state.lock();
         let active = state.active();
         active.is_some_and(|active| active.has_backlog(backend, state.now()))
-    }
-
-    /// Reports whether a page is late or the limit is active. Evidence expires only at the next
-    /// change, which may never come, so this has its own expiry.
-    pub(super) fn may_be_behind(&self, now_micros: u64) -> bool {
-        let second = self.behind_second.load(Relaxed);
-        second > 0 && second.abs_diff(now_micros / 1_000_000) < DRAIN_MAX.as_secs()
-    }
-
-    #[inline]
-    pub(super) fn is_crowded(&self) -> bool {
-        self.is_crowded.load(Relaxed)
     }
 
     #[inline]
@@ -375,7 +304,6 @@ impl AutoLimit {
         self: &Arc<Self>,
         backend: BackendSlot,
         class: UrlClass,
-        claim: Claim,
     ) -> Option<LimitSlot> {
         if !self.limited_classes().contains(class) {
             return None;
@@ -385,9 +313,8 @@ impl AutoLimit {
         let active = state.active_mut()?;
         Some(LimitSlot {
             request: Some(active.send(backend, class, now)?),
+            is_behind_backlog: active.is_draining(backend),
             limit: Arc::clone(self),
-            claim,
-            uploaded_micros: None,
         })
     }
 
@@ -407,7 +334,6 @@ impl AutoLimit {
             return;
         }
         let sample = ResponseWait::new(group, backend, profile, micros);
-        self.note_poll(&sample, group, now_micros);
         let counts = if is_watched {
             needed_worker(group, profile.class, is_served, micros)
         } else {
@@ -427,44 +353,12 @@ impl AutoLimit {
         micros: u64,
         now_micros: u64,
     ) {
-        let mut sample = ResponseWait {
-            end: WaitOutcome::Left,
+        let sample = ResponseWait {
+            has_response: false,
             ..ResponseWait::new(group, backend, profile, micros)
         };
-        // The usual time follows a delay that grows slowly, until no client would leave late.
-        if ClassSet::from_bits(self.watched.load(Relaxed)).contains(sample.class) {
-            sample.usual = self.state.lock().usual_time(&sample);
-        }
-        self.note_poll(&sample, group, now_micros);
         if sample.is_late() {
             self.record(&sample, group, now_micros);
-        } else if self.is_crowded() {
-            self.change(now_micros, |state| {
-                if let Some(active) = state.active_mut() {
-                    active.note_early_departure(sample.class);
-                }
-            });
-        }
-    }
-
-    /// Learns how many long polls are usual, as long as no quick class is late.
-    fn note_poll(&self, sample: &ResponseWait, group: &Group, now_micros: u64) {
-        let least = if sample.is_reliable {
-            STEADY_POLL_MIN
-        } else {
-            POLL_MIN
-        };
-        if sample.took < least || !group.has_auto_limit() || self.is_active() {
-            return;
-        }
-        let is_quick = |class| {
-            let usual = group.history().usual_time(class);
-            group.history().is_prompt(class) && usual.is_some_and(|usual| usual < STEADY_POLL_MIN)
-        };
-        let watched = ClassSet::from_bits(self.watched.load(Relaxed));
-        if !watched.with(sample.class).iter().any(is_quick) {
-            self.queue
-                .record_poll(sample.class, sample.took, now_micros);
         }
     }
 
@@ -496,9 +390,7 @@ impl AutoLimit {
         }
         let sample = ResponseWait::new(group, backend, profile, micros);
         let state = self.state.lock();
-        if self.measured.load(Relaxed) >= MEASURED_MAX
-            || !state.awaits_response(&sample, group.has_auto_limit())
-        {
+        if self.measured.load(Relaxed) >= MEASURED_MAX || !state.awaits_response(&sample) {
             return None;
         }
         self.measured.fetch_add(1, Relaxed);
@@ -525,18 +417,6 @@ impl AutoLimit {
             if copy.load(Relaxed) != classes.to_bits() {
                 copy.store(classes.to_bits(), Relaxed);
             }
-        }
-        let is_crowded = state.active().is_some_and(ActiveLimit::is_crowded);
-        if self.is_crowded() != is_crowded {
-            self.is_crowded.store(is_crowded, Relaxed);
-        }
-        let second = if state.may_be_behind() {
-            state.now().as_secs()
-        } else {
-            0
-        };
-        if self.behind_second.load(Relaxed) != second {
-            self.behind_second.store(second, Relaxed);
         }
         if has_ended {
             self.queue.open();
@@ -571,15 +451,10 @@ impl ResponseWait {
             class: profile.class,
             client: profile.client,
             took: Duration::from_micros(micros),
-            end: WaitOutcome::Served,
+            has_response: true,
             is_reliable: group.history().is_prompt(profile.class),
-            is_mostly_served: group.history().is_mostly_served(profile.class),
             usual: group.history().usual_time(profile.class),
         }
-    }
-
-    fn has_response(&self) -> bool {
-        self.end != WaitOutcome::Left
     }
 
     fn is_late(&self) -> bool {
@@ -596,7 +471,7 @@ impl ResponseWait {
 impl LimitSlot {
     /// Returns how long the response is worth waiting for after the client has left.
     pub(super) fn wait_max(&self) -> Option<Duration> {
-        self.request?.is_behind_backlog.then_some(DRAIN_MAX)
+        self.is_behind_backlog.then_some(DRAIN_MAX)
     }
 
     pub(super) fn is_at(&self, backend: BackendSlot) -> bool {
@@ -604,43 +479,27 @@ impl LimitSlot {
             .is_some_and(|request| request.backend == backend)
     }
 
-    /// Records that the client has left, and that the backend got its request at this time.
-    pub(super) fn abandoned(mut self, uploaded_micros: u64) -> LimitSlot {
-        self.uploaded_micros = Some(uploaded_micros);
-        self
-    }
-
     /// Records the head of a response that has needed a worker, and returns the slot.
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
-        self.end(Some(Duration::from_micros(micros)), now_micros);
+        self.end(now_micros, |active, request, now| {
+            active.record_response(request, Duration::from_micros(micros), now);
+        });
     }
 
-    fn end(&mut self, took: Option<Duration>, now_micros: u64) {
+    fn end(&mut self, now_micros: u64, end: impl FnOnce(&mut ActiveLimit, SentRequest, Duration)) {
         let Some(request) = self.request.take() else {
             return;
         };
-        let has_client = self.uploaded_micros.is_none();
-        let ended = self.limit.change(now_micros, |state| {
-            state.end_request(request, took, has_client)
+        let room = self.limit.change(now_micros, |state| {
+            let now = state.now();
+            let active = state.active_mut()?;
+            end(active, request, now);
+            Some(active.room(request.backend, now))
         });
-        let Some(SlotEnd { room, mut work }) = ended else {
-            return;
-        };
-        // Time that a slow upload or a failed connection has taken is no work.
-        let since_upload = |time| Duration::from_micros(now_micros.saturating_sub(time));
-        let awaited = took.or(self.uploaded_micros.map(since_upload));
-        work.overtaken = work.overtaken.min(awaited.unwrap_or_default());
-        let queue = &self.limit.queue;
-        // A cache hit has needed no worker.
-        if work.has_response || work.took > LATE_MIN {
-            queue.with_demand(|table| table.record(&self.claim, work, now_micros));
-        }
-        match room {
-            Some(0) => {}
-            Some(room) => {
-                queue.release_many_at(FreedCapacity::Request, room as u32, request.backend)
-            }
-            None => queue.open(),
+        if let Some(room @ 1..) = room {
+            self.limit
+                .queue
+                .release_many_at(FreedCapacity::Request, room as u32, request.backend);
         }
     }
 }
@@ -649,7 +508,7 @@ impl Drop for LimitSlot {
     fn drop(&mut self) {
         // The time of the latest event will do.
         let now = self.limit.state.lock().now();
-        self.end(None, now.as_micros() as u64);
+        self.end(now.as_micros() as u64, ActiveLimit::withdraw);
     }
 }
 
@@ -661,7 +520,6 @@ impl AbandonedWait {
 
     pub(super) fn responded(mut self, micros: u64, now_micros: u64) {
         self.sample.took = Duration::from_micros(micros);
-        self.sample.end = WaitOutcome::Wasted;
         self.limit
             .change(now_micros, |state| state.record(&self.sample));
     }
@@ -686,6 +544,7 @@ fn has_affinity(group: &Group) -> bool {
 
 impl Group {
     /// Reports whether it has `requests_max = "auto"`.
+    #[inline]
     #[must_use]
     pub fn has_auto_limit(&self) -> bool {
         self.config().requests_max == Some(RequestsMax::Auto)
@@ -710,11 +569,21 @@ impl Group {
         profile.is_some_and(|profile| self.throttled_classes().contains(profile.class))
     }
 
+    /// Returns how many requests may wait beside one with this `profile`.
+    #[must_use]
+    pub fn queue_length_max(&self, profile: Option<RequestProfile>) -> u32 {
+        if self.waits_patiently(profile) {
+            u32::MAX
+        } else {
+            self.queue().limits.length_max
+        }
+    }
+
     /// Reports whether a request may wait in the queue as it could in a backend: beside any number
     /// of others, and until its response timeout. So the adaptive limit alone rejects no request.
     #[must_use]
     pub fn waits_patiently(&self, profile: Option<RequestProfile>) -> bool {
-        self.throttles(profile)
+        (self.throttles(profile) || profile.is_some() && self.queue().waiting.has_flood_caps())
             && !self.queue().fairness.is_limited()
             && self.queue().limits.has_default_bounds()
     }

@@ -4,13 +4,8 @@
 //! have left its queue. So long polls, uploads and requests that hang do not use up the window.
 //! A response that may have bypassed the queue acknowledges only its own request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
-
-use weir_base::id::BackendSlot;
-
-use super::class_times::OngoingDelay;
-use crate::backends::judgement::UrlClass;
 
 /// A late response leaves at most this share of the window.
 const DECREASE: f32 = 0.7;
@@ -19,8 +14,6 @@ const DECREASE: f32 = 0.7;
 pub(super) struct Window {
     /// In the order of their numbers.
     unacknowledged: VecDeque<PendingRequest>,
-    /// When each request that is still in flight was acknowledged by a later one.
-    overtaken: BTreeMap<u64, Duration>,
     size: f32,
     /// The newest request at the last decrease. `None` before the first, while the size doubles.
     decreased_at: Option<u64>,
@@ -28,8 +21,6 @@ pub(super) struct Window {
     is_drained: bool,
     /// When it gets a request even if it has no room.
     probe_due: Duration,
-    /// The responses since one took about its usual time.
-    delay: Option<OngoingDelay>,
 }
 
 #[derive(Clone, Copy)]
@@ -38,18 +29,6 @@ pub(super) struct PendingRequest {
     /// The time that its class takes without a queue; zero if that is unknown.
     pub(super) expected: Duration,
     pub(super) probe_interval: Duration,
-}
-
-/// A request that was sent under the limit.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SentRequest {
-    pub(super) backend: BackendSlot,
-    pub(super) class: UrlClass,
-    pub(super) number: u64,
-    pub(super) met_no_queue: bool,
-    pub(super) sent: Duration,
-    /// True if it waits behind earlier requests, or those of other nodes.
-    pub(super) is_behind_backlog: bool,
 }
 
 /// What a response has acknowledged.
@@ -63,12 +42,10 @@ impl Window {
     pub(super) fn new(size: f32) -> Window {
         Window {
             unacknowledged: VecDeque::new(),
-            overtaken: BTreeMap::new(),
             size,
             decreased_at: None,
             is_drained: false,
             probe_due: Duration::ZERO,
-            delay: None,
         }
     }
 
@@ -138,32 +115,12 @@ impl Window {
 
     /// Records the response to a request. Returns `None` if its time says nothing about the window,
     /// because a later request has overtaken it or it has waited behind the backlog.
-    pub(super) fn acknowledge(&mut self, number: u64, now: Duration) -> Option<Acknowledgement> {
+    pub(super) fn acknowledge(&mut self, number: u64) -> Option<Acknowledgement> {
         let was_full = self.unacknowledged.len() >= self.size as usize;
         let requests = self.position(number)? + 1;
-        let earlier = self.unacknowledged.drain(..requests).take(requests - 1);
-        self.overtaken.extend(earlier.map(|one| (one.number, now)));
+        self.unacknowledged.drain(..requests);
         let was_drained = std::mem::replace(&mut self.is_drained, true);
         was_drained.then_some(Acknowledgement { requests, was_full })
-    }
-
-    /// Returns for how long a request that has ended was in flight after it had left the queue.
-    pub(super) fn take_overtaken_time(&mut self, number: u64, now: Duration) -> Duration {
-        now.saturating_sub(self.overtaken.remove(&number).unwrap_or(now))
-    }
-
-    /// Records whether a response has taken longer than is `tolerable`.
-    pub(super) fn note_time(&mut self, took: Duration, tolerable: Duration, now: Duration) {
-        if took > tolerable {
-            self.delay.get_or_insert(OngoingDelay::new(now)).add(took);
-        } else {
-            self.delay = None;
-        }
-    }
-
-    /// Reports whether the backend has stayed slow, although the window cannot shrink any further.
-    pub(super) fn is_in_vain(&self, now: Duration) -> bool {
-        self.size(true) == 1 && self.delay.is_some_and(|one| one.has_outlasted_queue(now))
     }
 
     pub(super) fn increase(&mut self, acknowledgement: Acknowledgement) {

@@ -7,7 +7,6 @@
 //!
 //! The tables are allocated with the first request, so idle groups and backends have none.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use super::classifier::ClassTable;
 use super::ejection::{Ejection, Measure};
 use super::flood::FloodDetector;
 use super::url_class::{
-    CLASSES, ClassHistory, ClassSet, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
+    CLASSES, ClassHistory, RequestProfile, SampleResult, UrlClass, WORK_MILLIS_MIN,
 };
 use super::usual_rate::CountedTime;
 
@@ -127,52 +126,26 @@ impl GroupHistory {
         classes.classify(host, path, now_micros)
     }
 
-    /// Returns the usual requests a second of each class; nothing in the first ten seconds or so.
-    pub(crate) fn usual_rates(&self, now_micros: u64) -> Vec<Range<f32>> {
-        let now = MilliStamp::from_micros(now_micros);
-        let Some(seconds) = self.0.rate_time.seconds() else {
-            return Vec::new();
-        };
-        let rates = ClassSet::ALL.iter().map(|class| &self.class(class).rate);
-        rates.map(|rate| rate.per_second(seconds, now)).collect()
-    }
-
-    /// Reports whether a class with over a quarter of the requests has far more than usual.
-    pub(crate) fn has_surge(&self, now_micros: u64) -> bool {
-        let now = MilliStamp::from_micros(now_micros);
-        let current = |class| self.class(class).rate.current(now);
-        let all: f32 = ClassSet::ALL.iter().map(current).sum();
-        ClassSet::ALL
-            .iter()
-            .any(|class| 4.0 * current(class) > all && self.is_surging(class, now))
-    }
-
-    /// Counts a request for the rates of its class.
-    #[inline]
-    pub(super) fn count_request(
-        &self,
-        class: UrlClass,
-        is_behind: impl FnOnce() -> bool,
-        now_micros: u64,
-    ) {
+    /// Returns the usual requests a second of a class; `None` in the first ten seconds or so.
+    pub(crate) fn usual_rate(&self, class: UrlClass, now_micros: u64) -> Option<f32> {
         self.class(class)
             .rate
-            .count(&self.0.rate_time, is_behind, now_micros);
+            .per_second(&self.0.rate_time, MilliStamp::from_micros(now_micros))
     }
 
-    /// Reports whether a class has far more requests than usual.
-    fn is_surging(&self, class: UrlClass, now: MilliStamp) -> bool {
-        let seconds = self.0.rate_time.seconds();
-        seconds.is_some_and(|seconds| self.class(class).rate.is_surging(seconds, now))
+    #[inline]
+    pub(super) fn count_request(&self, class: UrlClass, now_micros: u64) {
+        self.class(class).rate.count(&self.0.rate_time, now_micros);
+    }
+
+    /// Reports whether most clients of a class have left over the last minutes.
+    pub(crate) fn is_mostly_left(&self, class: UrlClass) -> bool {
+        self.class(class).waits.are_mostly_left()
     }
 
     /// Returns the number by which other nodes know the URLs of a class.
     pub(crate) fn url_id(&self, class: UrlClass) -> u32 {
         self.0.classes.get_or_init(Box::default).id(class)
-    }
-
-    pub(crate) fn class_with_id(&self, id: u32) -> Option<UrlClass> {
-        ClassSet::ALL.iter().find(|class| self.url_id(*class) == id)
     }
 
     /// Returns the usual time to the head of a response in a class, once it is known. Cache hits
@@ -197,11 +170,6 @@ impl GroupHistory {
         self.class(class).is_prompt()
     }
 
-    /// Reports whether most clients of a class have been served over the last minutes.
-    pub(crate) fn is_mostly_served(&self, class: UrlClass) -> bool {
-        self.class(class).waits.are_mostly_served()
-    }
-
     /// Learns what is normal for a class of logins from one that has taken `micros`.
     pub(crate) fn note_login(&self, class: UrlClass, micros: u64, now_micros: u64) {
         let now = MilliStamp::from_micros(now_micros);
@@ -214,7 +182,7 @@ impl GroupHistory {
             };
             class.end_sample(now, result);
         }
-        class.observe_time(micros, false, now);
+        class.observe_time(micros, now);
     }
 
     pub(crate) fn note_abandoned_login(&self, class: UrlClass, now_micros: u64) {
@@ -249,36 +217,10 @@ impl GroupHistory {
         self.0.responded.age(now)
     }
 
-    /// Returns the time since a client has got a response, except in classes that usually take
-    /// longer than `usual_max`.
-    pub(crate) fn silence(&self, usual_max: Duration, now_micros: u64) -> Duration {
-        let now = MilliStamp::from_micros(now_micros);
-        let classes = ClassSet::ALL.iter().map(|class| self.class(class));
-        let pages =
-            classes.filter(|class| u128::from(class.usual_millis()) <= usual_max.as_millis());
-        let millis = pages.map(|class| class.response_age(now)).min();
-        Duration::from_millis(millis.unwrap_or(0).into())
-    }
-
-    /// Returns the classes that have served a client `within` this time. Left out are those that
-    /// may need no worker: very quick ones, and those that usually take longer than `usual_max`.
-    pub(crate) fn served_pages(
-        &self,
-        usual_max: Duration,
-        within: Duration,
-        now_micros: u64,
-    ) -> ClassSet {
-        let now = MilliStamp::from_micros(now_micros);
-        let millis = |millis: u32| Duration::from_millis(millis.into());
-        let pages = millis(WORK_MILLIS_MIN)..usual_max;
-        let is_served = |class: &ClassHistory| {
-            pages.contains(&millis(class.usual_millis()))
-                && millis(class.response_age(now)) < within
-        };
-        ClassSet::ALL
-            .iter()
-            .filter(|class| is_served(self.class(*class)))
-            .collect()
+    /// Returns the time since any backend has responded to a client.
+    pub(crate) fn silence(&self, now_micros: u64) -> Duration {
+        let millis = self.silence_millis(MilliStamp::from_micros(now_micros));
+        Duration::from_millis(millis.into())
     }
 
     pub(super) fn note_unanswered(&self, now: MilliStamp) {

@@ -133,8 +133,7 @@ impl AttemptProgress {
             history.pace.begin_wait();
             self.stage = ResponseStage::Paced;
         }
-        let is_behind = || group.auto_limit().may_be_behind(now_micros);
-        group.history().count_request(class, is_behind, now_micros);
+        group.history().count_request(class, now_micros);
         let progress = history.class(class);
         self.is_sample = progress.sent(now) && group.history().class(class).begin_sample(now);
         self.is_miss = unlikely(progress.is_behind(now))
@@ -196,8 +195,7 @@ impl AttemptProgress {
             self.note_wait(group, Some(pace), now);
         }
         self.end_wait(group, index);
-        let may_be_queued = group.auto_limit().is_crowded() && group.has_auto_limit();
-        class.observe_time(micros, may_be_queued, now);
+        class.observe_time(micros, now);
         class.served(Milestone::Head, self.profile.client, self.sent, now);
         let is_in_time = self.note_head(group, backend, now);
 

@@ -374,19 +374,18 @@ impl ClassHistory {
         }
     }
 
-    /// Records the time to the head of a good response. If it `may_be_queued` behind the requests
-    /// of other nodes, a known usual time stays as it is, or their queue would become usual.
+    /// Records the time to the head of a good response.
     #[inline]
-    pub(super) fn observe_time(&self, micros: u64, may_be_queued: bool, now: MilliStamp) {
+    pub(super) fn observe_time(&self, micros: u64, now: MilliStamp) {
         if self.usual_updated.age(now) >= SAMPLE_INTERVAL_MILLIS {
-            self.update_usual((micros as f32 / 1000.0).max(1.0), may_be_queued, now);
+            self.update_usual((micros as f32 / 1000.0).max(1.0), now);
         }
     }
 
     /// Only longer times are capped. So if a class has both quick requests and long polls, the
     /// usual time stays near that of the quick ones, and a hung backend is still noticed soon.
     #[cold]
-    fn update_usual(&self, millis: f32, may_be_queued: bool, now: MilliStamp) {
+    fn update_usual(&self, millis: f32, now: MilliStamp) {
         self.waits
             .note_response(millis >= self.overdue_millis() as f32, now);
         let is_work = millis >= WORK_MILLIS_MIN as f32;
@@ -394,7 +393,6 @@ impl ClassHistory {
         self.usual_updated.set(now);
         let usual = match self.usual.get() {
             0.0 => millis,
-            _ if may_be_queued => return,
             usual => usual,
         };
         if millis > usual && self.is_prompt() && self.abandoned.age(now) < FROZEN_MILLIS {

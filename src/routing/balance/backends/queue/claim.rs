@@ -16,7 +16,7 @@ use weir_config::Priority;
 use weir_hashing::hash_key;
 
 use crate::admission::client_limits::{ClientLimits, hash_of_customer};
-use crate::backends::judgement::{CLASSES, ClassSet, UrlClass, significant_segments};
+use crate::backends::judgement::{CLASSES, UrlClass, significant_segments};
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
 
 /// Number of keys that the queue of a group can distinguish.
@@ -126,11 +126,6 @@ impl Claim {
         self
     }
 
-    /// Reports whether this is the counter of its key or of its URL class.
-    pub(super) fn has(&self, counter: KeyIndex) -> bool {
-        counter == self.key() || counter == self.url
-    }
-
     pub(crate) fn url(&self) -> KeyIndex {
         self.url
     }
@@ -179,35 +174,21 @@ impl From<UrlClass> for KeyIndex {
 }
 
 impl KeyIndex {
-    pub(super) const FIRST: KeyIndex = KeyIndex(0);
-
-    pub(super) fn client_from_bits(bits: u16) -> Option<KeyIndex> {
-        Some(KeyIndex(bits)).filter(|key| key.is_client())
-    }
-
-    pub(super) fn to_bits(self) -> u16 {
-        self.0
-    }
-
     pub(super) fn clients() -> impl Iterator<Item = KeyIndex> {
         (0..KEYS as u16).map(KeyIndex)
     }
 
-    pub(super) fn urls() -> impl Iterator<Item = KeyIndex> {
-        ClassSet::ALL.iter().map(KeyIndex::from)
+    pub(crate) fn client_from_bits(bits: u16) -> Option<KeyIndex> {
+        (usize::from(bits) < KEYS).then_some(KeyIndex(bits))
     }
 
-    pub(super) fn is_client(self) -> bool {
-        self.index() < KEYS
+    pub(crate) fn to_bits(self) -> u16 {
+        self.0
     }
 
-    pub(super) fn class(self) -> Option<UrlClass> {
+    pub(crate) fn class(self) -> Option<UrlClass> {
         let index = self.index().checked_sub(KEYS)?;
         (index < CLASSES).then(|| UrlClass::from(index as u64))
-    }
-
-    pub(super) fn is_in(self, classes: ClassSet) -> bool {
-        self.class().is_some_and(|class| classes.contains(class))
     }
 
     pub(crate) fn index(self) -> usize {

@@ -1,16 +1,12 @@
 //! The queue of a group, in which requests and connections wait for capacity.
 
 pub(super) mod caps;
-pub(crate) mod causes;
 pub mod claim;
-pub(super) mod demand;
 mod fair_order;
 pub(super) mod loads;
 mod losses;
-mod presence;
 pub mod scheduler;
 mod upkeep;
-mod usual_polls;
 mod wait_queue;
 
 // `wait_queue.rs` imports its locks and atomics from its parent module, so that

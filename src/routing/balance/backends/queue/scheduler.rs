@@ -25,14 +25,11 @@ use std::time::Duration;
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
-use super::caps::{BackendPressure, Caps, Restraint, Scarcity};
-use super::causes::{CauseFinder, TrafficLevel};
+use super::caps::{Caps, Scarcity};
 use super::claim::{Claim, KeyIndex, UrlName};
-use super::demand::DemandTable;
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
-use crate::backends::judgement::{ClassSet, UrlClass};
 
 const PRIORITIES: usize = Priority::ALL.len();
 /// Number of slots that a priority gets for each slot of the lower ones.
@@ -133,7 +130,8 @@ pub(crate) struct QueueScheduler<H> {
     losses: Losses,
     giving_up: GivingUp,
     caps: Caps,
-    causes: CauseFinder,
+    /// The most requests that each flood may have in flight.
+    flood_caps: BTreeMap<KeyIndex, u32>,
     /// The URL class that was served last. It yields to others, even with nothing in flight.
     last_url: Option<KeyIndex>,
 }
@@ -175,7 +173,7 @@ impl<H> QueueScheduler<H> {
             losses: Losses::default(),
             giving_up: GivingUp::Few,
             caps: Caps::default(),
-            causes: CauseFinder::default(),
+            flood_caps: BTreeMap::new(),
             last_url: None,
         }
     }
@@ -193,10 +191,7 @@ impl<H> QueueScheduler<H> {
     }
 
     /// Counts a request that wants a ticket.
-    pub(crate) fn count_arrival(&mut self, claim: &Claim, is_throttled: bool, now_micros: u64) {
-        if is_throttled {
-            self.causes.count_waiting(claim, now_micros);
-        }
+    pub(crate) fn count_arrival(&mut self, claim: &Claim, now_micros: u64) {
         if self.subqueues.is_empty() {
             self.losses = Losses::new(now_micros);
         }
@@ -426,48 +421,25 @@ impl<H> QueueScheduler<H> {
         }
     }
 
-    /// Adjusts the caps, or removes them if there is no `scarcity`.
+    /// Adjusts the caps, or removes them if there is no `scarcity`. Only the highest priority that
+    /// waits can get others capped.
     pub(crate) fn review_caps(&mut self, scarcity: Option<Scarcity>, now_micros: u64) {
-        self.causes.end_overload();
-        match scarcity {
-            Some(scarcity) => {
-                let waiting = fronts(&self.subqueues);
-                self.caps.review(&self.loads, waiting, scarcity, now_micros);
-            }
-            None => self.caps = Caps::default(),
-        }
+        let Some(scarcity) = scarcity else {
+            self.caps = Caps::default();
+            return;
+        };
+        let priority = (0..PRIORITIES)
+            .find(|priority| self.longest(*priority).is_some())
+            .unwrap_or(0);
+        let waiting = self
+            .subqueues
+            .values()
+            .flat_map(|subqueue| subqueue.waiting[priority].fronts(KEYS_REVIEWED));
+        self.caps.review(&self.loads, waiting, scarcity, now_micros);
     }
 
-    /// Adjusts the caps under the adaptive limit.
-    pub(crate) fn review_causes(
-        &mut self,
-        pressure: BackendPressure,
-        polls: ClassSet,
-        now_micros: u64,
-    ) {
-        if self.caps.is_due(now_micros) {
-            let has_cap = |key| self.caps.contains(key);
-            self.causes.find(polls, pressure, has_cap, now_micros);
-            self.causes.find_holder(&self.loads, pressure);
-            let waiting = fronts(&self.subqueues);
-            let is_held_up =
-                self.caps
-                    .review_causes(&self.causes, &self.loads, waiting, pressure, now_micros);
-            let is_waiting = |key| fronts(&self.subqueues).any(|one| one.claim.has(key));
-            let is_present = |key| self.loads.get(key) > 0 || is_waiting(key);
-            self.causes.note_presence(is_present, now_micros);
-            self.causes.review(is_held_up, pressure);
-        }
-    }
-
-    pub(crate) fn record_poll(&mut self, class: UrlClass, took: Duration, now_micros: u64) {
-        self.causes
-            .usual_polls()
-            .record(class.into(), took, now_micros);
-    }
-
-    pub(crate) fn demand(&mut self) -> &mut DemandTable {
-        self.causes.demand()
+    pub(crate) fn set_flood_caps(&mut self, caps: BTreeMap<KeyIndex, u32>) {
+        self.flood_caps = caps;
     }
 
     pub(crate) fn is_starving(&self) -> bool {
@@ -478,24 +450,8 @@ impl<H> QueueScheduler<H> {
         !self.caps.is_empty()
     }
 
-    pub(crate) fn restraint(&self) -> Option<Restraint> {
-        (self.caps.are_in_use() && self.has_causes()).then(|| Restraint {
-            is_contested: self.caps.is_any_contested(),
-            has_pending_pause: self.caps.is_any_pause_pending(&self.loads),
-        })
-    }
-
-    pub(crate) fn has_causes(&self) -> bool {
-        !self.causes.have_gone()
-    }
-
-    pub(crate) fn traffic(&self) -> TrafficLevel {
-        self.causes.traffic(|url| self.loads.get(url))
-    }
-
     pub(crate) fn is_capped(&self, claim: &Claim) -> bool {
-        self.caps.is_reached(claim.key(), &self.loads)
-            || self.caps.is_reached(claim.url(), &self.loads)
+        self.is_at_cap(claim.key()) || self.is_at_cap(claim.url())
     }
 
     pub(crate) fn holds_up_others(&self, claim: &Claim) -> bool {
@@ -542,12 +498,18 @@ impl<H> QueueScheduler<H> {
             .filter_map(|(id, subqueue)| {
                 let next = subqueue.waiting[priority].next(
                     |url| self.loads.get(url) + u32::from(self.last_url == Some(url)),
-                    |key| self.caps.is_reached(key, &self.loads),
+                    |key| self.is_at_cap(key),
                     |key| self.is_newest_first(subqueue.order, key),
                 );
                 Some((next?, *id))
             })
             .min()
+    }
+
+    fn is_at_cap(&self, key: KeyIndex) -> bool {
+        let flood_cap = self.flood_caps.get(&key);
+        flood_cap.is_some_and(|cap| self.loads.get(key) >= *cap)
+            || self.caps.is_reached(key, &self.loads)
     }
 
     fn update_order(&mut self, now_micros: u64) {
@@ -642,15 +604,6 @@ impl<H> QueueScheduler<H> {
             self.lead = [0; PRIORITIES];
         }
     }
-}
-
-/// Returns the tickets whose waits can get others capped: the next of the highest priority.
-fn fronts<H>(
-    subqueues: &BTreeMap<SubqueueId, Subqueue<H>>,
-) -> impl Iterator<Item = &QueueEntry<H>> {
-    let orders = |priority: usize| subqueues.values().map(move |one| &one.waiting[priority]);
-    let highest = (0..PRIORITIES).find(|priority| !orders(*priority).all(FairOrder::is_empty));
-    orders(highest.unwrap_or(0)).flat_map(|order| order.fronts(KEYS_REVIEWED))
 }
 
 impl<H> Subqueue<H> {

@@ -13,7 +13,6 @@ use super::caps::Scarcity;
 use super::{InFlightGuard, WaitQueue};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::auto_limit::AutoLimit;
-use crate::backends::judgement::ClassSet;
 use crate::table::Group;
 
 const INTERVAL_MICROS: u64 = 50_000;
@@ -37,10 +36,6 @@ struct ContendedGroup {
     queue: WaitQueue,
     limit: Arc<AutoLimit>,
     scarcity: Scarcity,
-    /// The classes that may be long polls.
-    polls: ClassSet,
-    /// True if the adaptive limit used caps at the last review.
-    is_limiting: bool,
     /// True if a request has had to wait since the last review, and has updated `scarcity`.
     is_current: bool,
 }
@@ -50,17 +45,12 @@ impl LimitUpkeep {
     pub fn watch(&mut self, group: &Group) {
         group.auto_limit().end_if_turned_off(group);
         let known = self.groups.get(&group.slot());
-        let (scarcity, polls) = match known {
-            Some(known) if known.is_current => (known.scarcity, known.polls),
-            _ => {
-                let polls = known.map_or(ClassSet::ALL, |known| known.polls);
-                (find_scarcity(group), find_polls(group, polls))
-            }
+        let scarcity = match known {
+            Some(known) if known.is_current => known.scarcity,
+            _ => find_scarcity(group),
         };
         let contended = ContendedGroup {
             scarcity,
-            polls,
-            is_limiting: known.is_some_and(|known| known.is_limiting),
             is_current: true,
             queue: group.queue().waiting.clone(),
             limit: Arc::clone(group.auto_limit()),
@@ -124,19 +114,12 @@ impl ContendedGroup {
     /// Returns whether the group needs further reviews.
     fn review(&mut self, now_micros: u64) -> bool {
         self.is_current = false;
-        let pressure = self.limit.run_timers(now_micros);
-        let was_limiting = std::mem::replace(&mut self.is_limiting, pressure.is_some());
-        let has_fixed_limit = self.scarcity.places > 0;
-        if let Some(pressure) = pressure.filter(|_| !has_fixed_limit) {
-            // Even with an empty queue, because the cause of a delay may never wait at this node.
-            self.queue.review_causes(pressure, self.polls, now_micros);
-        } else if was_limiting || self.is_limiting || self.queue.is_contended() {
-            // The caps of the adaptive limit begin with its proof, and end with it.
-            let is_adaptive = was_limiting || self.limit.is_active();
-            let scarcity = (has_fixed_limit || !is_adaptive).then_some(self.scarcity);
-            self.queue.review_caps(scarcity, now_micros);
-        }
-        self.is_limiting || self.queue.is_contended()
+        self.limit.run_timers(now_micros);
+        // A queue in the backends makes all requests long, so flood control decides instead.
+        let is_adaptive = self.limit.is_active() || self.queue.has_flood_caps();
+        let scarcity = (self.scarcity.places > 0 || !is_adaptive).then_some(self.scarcity);
+        self.queue.review_caps(scarcity, now_micros);
+        self.queue.is_contended()
     }
 }
 
@@ -155,16 +138,4 @@ fn find_scarcity(group: &Group) -> Scarcity {
         scarcity.is_local = group.sessions().are_kept() && 2 * with_room >= group.backends().len();
     }
     scarcity
-}
-
-/// Only classes that were `polls` can stay so, because a class that hangs soon looks like them.
-fn find_polls(group: &Group, polls: ClassSet) -> ClassSet {
-    if group.throttled_classes().is_empty() {
-        return ClassSet::default();
-    }
-    let history = group.history();
-    polls
-        .iter()
-        .filter(|one| !history.is_prompt(*one))
-        .collect()
 }

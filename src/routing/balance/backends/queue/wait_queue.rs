@@ -14,12 +14,11 @@
 //! Releases are not counted while nothing waits. So the first ticket of a subqueue is woken at
 //! once, because there may be free capacity, and so are the next ones until a wakeup finds none.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{Debug, Formatter};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{OnceLock, PoisonError};
 use std::task::Waker;
-use std::time::Duration;
 
 use weir_base::id::{BackendSlot, ListenerSlot};
 use weir_base::slab::Key;
@@ -28,12 +27,9 @@ use weir_config::{Priority, QueueOrder};
 use super::sync::atomic::Ordering::{Acquire, Relaxed, SeqCst};
 use super::sync::atomic::{AtomicU32, fence};
 use super::sync::{Arc, Mutex, MutexGuard};
-use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::limit::LimitReached;
-use crate::backends::queue::caps::{BackendPressure, Restraint, Scarcity};
-use crate::backends::queue::causes::TrafficLevel;
+use crate::backends::queue::caps::Scarcity;
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
-use crate::backends::queue::demand::DemandTable;
 use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
 use crate::backends::queue::scheduler::{QueueEntry, QueueScheduler};
@@ -54,6 +50,7 @@ struct Queue {
     watcher: OnceLock<Waker>,
     /// Changed only while `scheduler` is locked.
     has_caps: AtomicBool,
+    has_flood_caps: AtomicBool,
     /// The requests that were rejected for lack of capacity, by priority.
     rejected: [AtomicU64; Priority::ALL.len()],
 }
@@ -115,6 +112,7 @@ impl Default for Queue {
             loads,
             watcher: OnceLock::new(),
             has_caps: AtomicBool::new(false),
+            has_flood_caps: AtomicBool::new(false),
             rejected: Default::default(),
         }
     }
@@ -149,7 +147,26 @@ impl WaitQueue {
 
     #[inline]
     pub(crate) fn has_caps(&self) -> bool {
-        self.0.has_caps.load(Relaxed)
+        self.0.has_caps.load(Relaxed) || self.has_flood_caps()
+    }
+
+    #[inline]
+    pub(crate) fn has_flood_caps(&self) -> bool {
+        self.0.has_flood_caps.load(Relaxed)
+    }
+
+    /// Sets the most requests that each flood may have in flight.
+    pub(crate) fn set_flood_caps(&self, caps: BTreeMap<KeyIndex, u32>) {
+        if self.has_flood_caps() || !caps.is_empty() {
+            self.change(|scheduler| {
+                self.0.has_flood_caps.store(!caps.is_empty(), Relaxed);
+                scheduler.set_flood_caps(caps);
+            });
+        }
+    }
+
+    pub(crate) fn in_flight(&self, key: KeyIndex) -> u32 {
+        self.0.loads.get(key)
     }
 
     /// Returns whether a new request must wait, because its client or URL class is at its cap.
@@ -170,20 +187,6 @@ impl WaitQueue {
         self.has_caps() && self.lock().locks_out_others(claim)
     }
 
-    /// Returns how the causes of an overload are held back, unless they are not or have gone.
-    pub(crate) fn restraint(&self) -> Option<Restraint> {
-        self.has_caps().then(|| self.lock().restraint())?
-    }
-
-    /// Reports whether the main causes of an overload still send requests, or others are held up.
-    pub(crate) fn has_causes(&self) -> bool {
-        self.lock().has_causes()
-    }
-
-    pub(crate) fn traffic(&self) -> TrafficLevel {
-        self.lock().traffic()
-    }
-
     /// Returns whether clients with nothing in flight are held up.
     #[must_use]
     pub fn is_starving(&self) -> bool {
@@ -191,32 +194,12 @@ impl WaitQueue {
     }
 
     pub(super) fn review_caps(&self, scarcity: Option<Scarcity>, now_micros: u64) {
-        self.change(|scheduler| {
-            scheduler.review_caps(scarcity, now_micros);
-            self.0.has_caps.store(scheduler.has_caps(), Relaxed);
-        });
-    }
-
-    pub(super) fn review_causes(
-        &self,
-        pressure: BackendPressure,
-        polls: ClassSet,
-        now_micros: u64,
-    ) {
-        self.change(|scheduler| {
-            scheduler.review_causes(pressure, polls, now_micros);
-            self.0.has_caps.store(scheduler.has_caps(), Relaxed);
-        });
-    }
-
-    /// Records a request that may be a long poll, while the backends keep up.
-    pub(crate) fn record_poll(&self, class: UrlClass, took: Duration, now_micros: u64) {
-        self.lock().record_poll(class, took, now_micros);
-    }
-
-    /// Calls `access` with the recent requests under the adaptive limit.
-    pub(crate) fn with_demand<R>(&self, access: impl FnOnce(&mut DemandTable) -> R) -> R {
-        access(self.lock().demand())
+        if self.is_contended() {
+            self.change(|scheduler| {
+                scheduler.review_caps(scarcity, now_micros);
+                self.0.has_caps.store(scheduler.has_caps(), Relaxed);
+            });
+        }
     }
 
     /// Returns whether new requests must wait, because others wait in this subqueue.
@@ -251,11 +234,7 @@ impl WaitQueue {
         max: u32,
     ) -> Result<Ticket, LimitReached> {
         let mut scheduler = self.lock();
-        scheduler.count_arrival(
-            &request.claim,
-            request.subqueue.is_throttled,
-            request.now_micros,
-        );
+        scheduler.count_arrival(&request.claim, request.now_micros);
         let displaced = if self.len() >= max {
             let displaced = scheduler
                 .displaced_by(&request.claim, request.order)

@@ -1,0 +1,285 @@
+//! The cap on the requests that one flood has in flight through this node. Times are in seconds.
+//!
+//! It works like a congestion window, but its signal is the harm to other clients. It may be a
+//! fraction, because one slow request from each of many nodes can fill a backend. There are then
+//! pauses between the requests (Kumar et al., "Swift", 2020).
+
+use super::counts::{CURRENT, Demand};
+use super::suspects::{FLOOD_FACTOR, FloodKind};
+use crate::backends::attempt::AbandonedWork;
+
+/// A cap is in use for this long after a request has waited for it.
+const IN_USE: f32 = 10.0;
+
+/// It is remembered for this long, so that a flood gains little from pauses.
+const MEMORY: f32 = 180.0;
+
+/// Each round with harm leaves this share of a cap, and each other round adds the second.
+const DECREASE: f32 = 0.7;
+const INCREASE: f32 = 0.8;
+
+/// Near the size that has done harm, it grows this many times as slowly.
+const CAUTION: f32 = 12.0;
+
+/// The longest round of a cap that is shrinking, or has not helped.
+const SHORT_ROUND: f32 = 5.0;
+
+/// Longer requests count with this time, because they may be long polls.
+const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
+
+/// What the other clients of the group experience.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum HarmLevel {
+    None,
+    Delays,
+    Losses,
+}
+
+/// What a review has found about a flood.
+#[derive(Clone, Copy)]
+pub(super) struct CapReview {
+    pub(super) seconds: f32,
+    pub(super) harm: HarmLevel,
+    /// How many times the expected number of requests it sends, and the same for their time.
+    pub(super) growth: f32,
+    pub(super) cost: f32,
+    /// True if its requests take far longer than usual, for whatever reason.
+    pub(super) is_slower: bool,
+    /// Its usual requests in flight through this node, and its current ones through all nodes.
+    pub(super) usual_load: f32,
+    pub(super) load: f32,
+    pub(super) request_time: f32,
+    pub(super) usual_time: f32,
+    /// The time between two of its requests that end, on any node.
+    pub(super) gap: f32,
+    /// From 0 to 1, and different on each node.
+    pub(super) random: f32,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FloodCap {
+    kind: FloodKind,
+    state: CapState,
+    /// The part of the cap that is left while the flood is stopped, and the rest.
+    floor: f32,
+    extra: f32,
+    extra_min: f32,
+    /// The share of its usual load that counts, because that may include the flood.
+    trust: f32,
+    history: CapHistory,
+    /// True if `extra` has grown since its last decrease.
+    has_grown: bool,
+    /// The backend time by which the flood has exceeded a fractional cap.
+    debt: f32,
+    since_wait: f32,
+    since_decrease: f32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum CapState {
+    /// Other clients are giving up.
+    Stopped,
+    Open,
+    /// Its source behaves as usual again, so the cap has no effect.
+    Dormant,
+}
+
+/// What has been learned about the right size.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum CapHistory {
+    Untried,
+    HarmfulAt(f32),
+    /// The others were harmed even at the smallest size.
+    InVain,
+}
+
+impl HarmLevel {
+    /// Judges a URL class by its `recent` and its `current` requests.
+    pub(super) fn new(recent: Demand, current: Demand) -> HarmLevel {
+        let losses = current.excess_losses();
+        if !recent.is_established() {
+            HarmLevel::None
+        } else if recent.loses_clients() && losses > 0.1 * current.actual.judged.min(3.0) {
+            HarmLevel::Losses
+        } else if losses > 0.5 || current.excess_delays() > 1.0 || current.is_piling_up(CURRENT) {
+            HarmLevel::Delays
+        } else {
+            HarmLevel::None
+        }
+    }
+}
+
+impl FloodCap {
+    /// Stops a flood. It resumes with `extra` requests in flight, and never gets less than
+    /// `extra_min`.
+    pub(super) fn new(kind: FloodKind, extra_min: f32, extra: f32) -> FloodCap {
+        FloodCap {
+            kind,
+            state: CapState::Stopped,
+            floor: 0.0,
+            trust: if kind == FloodKind::Dominant {
+                0.5
+            } else {
+                1.0
+            },
+            extra: extra.max(extra_min),
+            extra_min,
+            history: CapHistory::Untried,
+            has_grown: false,
+            debt: 0.0,
+            since_wait: 0.0,
+            since_decrease: 0.0,
+        }
+    }
+
+    /// Returns the arguments of [`new`](Self::new) that continue it.
+    pub(super) fn to_parts(self) -> (FloodKind, f32, f32) {
+        (self.kind, self.extra_min, self.extra)
+    }
+
+    /// Returns one of this many equal shares.
+    pub(super) fn share(self, count: usize) -> FloodCap {
+        FloodCap::new(
+            self.kind,
+            self.extra_min / count as f32,
+            self.extra / count as f32,
+        )
+    }
+
+    pub(super) fn is_enforced(&self) -> bool {
+        self.state != CapState::Dormant
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        self.is_enforced() && self.since_wait < IN_USE
+    }
+
+    pub(super) fn is_forgotten(&self) -> bool {
+        self.since_wait > MEMORY
+    }
+
+    pub(super) fn is_at_minimum(&self) -> bool {
+        self.state == CapState::Stopped || self.is_small()
+    }
+
+    pub(super) fn size(&self) -> f32 {
+        match self.state {
+            CapState::Stopped => self.floor.floor(),
+            CapState::Open | CapState::Dormant => self.floor + self.extra,
+        }
+    }
+
+    /// Returns how many requests may be in flight at this moment.
+    pub(super) fn slots(&self) -> u32 {
+        if self.debt > 0.0 {
+            self.size() as u32
+        } else {
+            self.size().ceil() as u32
+        }
+    }
+
+    /// Lets these `seconds` pass, in which the flood had these requests.
+    pub(super) fn advance(&mut self, seconds: f32, in_flight: u32, has_waiting: bool) {
+        self.since_wait += seconds;
+        if self.is_enforced() && has_waiting && in_flight >= self.slots() {
+            self.since_wait = 0.0;
+        }
+        let used = (in_flight as f32).min(self.size().ceil());
+        self.debt = (self.debt + (used - self.size()) * seconds).clamp(0.0, REQUEST_TIME_MAX);
+    }
+
+    /// Lets it grow quickly from this size, because holding the flood back has not helped.
+    pub(super) fn relax(&mut self, extra: f32) {
+        self.extra = self.extra.max(extra);
+        self.history = CapHistory::InVain;
+        if self.kind == FloodKind::Changed {
+            self.trust = 1.0;
+        }
+    }
+
+    pub(super) fn review(&mut self, review: CapReview) {
+        let was_stopped = self.state == CapState::Stopped;
+        self.state = self.next_state(review);
+        self.since_decrease += review.seconds;
+        // The backends had coped with its usual load, unless that consisted of long polls.
+        if review.harm == HarmLevel::None
+            && self.history == CapHistory::Untried
+            && !self.has_grown
+            && review.usual_time < 1.0
+        {
+            self.trust = 1.0;
+        }
+        // The usual users of a source get little of its slots in a large flood.
+        self.floor = self.trust * review.usual_load * (1.5 * FLOOD_FACTOR / review.growth).min(1.0);
+        let request_time = review.request_time.min(REQUEST_TIME_MAX);
+        if was_stopped {
+            // Otherwise all nodes would resume at the same moment.
+            self.debt = review.random * request_time;
+        }
+        // The effect of a change shows after about this time.
+        let round = 1.5 * request_time.max(review.gap / 2.0) + 1.0;
+        let has_just_stopped = self.state == CapState::Stopped && !was_stopped;
+        if review.harm == HarmLevel::None {
+            self.increase(review, round);
+        } else if self.is_enforced()
+            && (has_just_stopped || self.since_decrease > round.min(SHORT_ROUND))
+        {
+            self.decrease(review.load);
+        }
+    }
+
+    fn next_state(&self, review: CapReview) -> CapState {
+        // A backlog hides the cost of a request.
+        let may_be_costly = review.is_slower
+            && (review.harm > HarmLevel::None || self.since_decrease < 3.0 * IN_USE);
+        let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
+            || may_be_costly
+            || self.kind == FloodKind::Dominant && self.is_in_use();
+        let is_flood =
+            review.growth * review.cost > FLOOD_FACTOR || self.is_enforced() && is_unusual;
+        if !is_flood {
+            CapState::Dormant
+        } else if review.harm == HarmLevel::Losses {
+            CapState::Stopped
+        } else {
+            CapState::Open
+        }
+    }
+
+    fn increase(&mut self, review: CapReview, round: f32) {
+        if self.since_wait >= round {
+            return;
+        }
+        let time = match self.history {
+            // As in CUBIC (RFC 9438), it grows quickly again once it is far above that size.
+            CapHistory::HarmfulAt(size) if self.extra > 0.4 * size => {
+                round * (CAUTION * (size / self.extra).powi(2)).clamp(1.0, CAUTION)
+            }
+            CapHistory::HarmfulAt(_) | CapHistory::Untried => round,
+            CapHistory::InVain => round.min(SHORT_ROUND),
+        };
+        self.extra += (self.extra + self.trust * review.usual_load / 4.0)
+            * (INCREASE * review.seconds / time).min(1.0);
+        self.has_grown = true;
+    }
+
+    fn decrease(&mut self, load: f32) {
+        self.extra = self.extra.min(2.0 * load + 1.0);
+        if std::mem::take(&mut self.has_grown) && !self.is_small() {
+            self.history = CapHistory::HarmfulAt(self.extra);
+        }
+        if self.is_small() && self.state == CapState::Stopped {
+            self.trust *= if self.kind == FloodKind::Dominant {
+                DECREASE / 3.0
+            } else {
+                DECREASE
+            };
+        }
+        self.extra = (self.extra * DECREASE).max(self.extra_min);
+        self.since_decrease = 0.0;
+    }
+
+    fn is_small(&self) -> bool {
+        self.extra <= 2.0 * self.extra_min
+    }
+}

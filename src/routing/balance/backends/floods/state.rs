@@ -1,0 +1,635 @@
+//! The traffic of one group, and the caps of its floods. It has no lock and reads no clock.
+//!
+//! Times are in seconds, unless their names say otherwise.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use weir_base::key_load::DemandReport;
+
+use super::cap::{CapReview, FloodCap, HarmLevel};
+use super::counts::{CHANCE, CURRENT, Demand, RECENT, merge_quiet};
+use super::flows::{
+    CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
+};
+use super::suspects::{self, FloodKind, Suspect, cost_factor, is_slower, is_surging_client};
+use super::url_times::{KnownClass, UrlTimes};
+use crate::backends::attempt::AbandonedWork;
+use crate::backends::judgement::UrlClass;
+use crate::backends::queue::claim::KeyIndex;
+
+/// The interval of the reviews, and the precision of the pauses of fractional caps.
+pub(super) const REVIEW_MICROS: u64 = 500_000;
+const STEP_MICROS: u64 = 20_000;
+
+/// The alert of another node counts for this long.
+const PEER_ALERT_MICROS: u64 = 5_000_000;
+
+/// If a flood has left requests that weir has stopped waiting for, they explain delays for this
+/// long.
+const BACKLOG_MICROS: u64 = 120_000_000;
+
+/// The smallest cap of all nodes together: this many requests, or this share of the victims' load.
+const CAP_MIN: f32 = 0.25;
+const CAP_SHARE_MIN: f32 = 1.0 / 8.0;
+
+const CAPS_MAX: usize = 64;
+
+#[derive(Default)]
+pub(super) struct FloodState {
+    flows: CountedFlows,
+    urls: BTreeMap<UrlId, UrlTimes>,
+    caps: BTreeMap<FloodSource, FloodCap>,
+    /// The times of the latest event, step, review and request.
+    now_micros: u64,
+    stepped_micros: u64,
+    reviewed_micros: u64,
+    arrived_micros: u64,
+    /// Until when the backends may still work on abandoned requests of a flood.
+    backlog_end_micros: u64,
+    peer_alert_end_micros: u64,
+    /// For how long it has observed the group, requests have been late, clients have been lost, and
+    /// the smallest caps have not helped.
+    age: f32,
+    late_for: f32,
+    losing_for: f32,
+    in_vain_for: f32,
+    /// The time for which it has seen the group without trouble.
+    calm_total: f32,
+    /// True at the first sign of late or lost requests.
+    has_trouble: bool,
+}
+
+/// A request that is being counted.
+pub(super) struct ObservedRequest {
+    flow: FlowHandle,
+    /// The number of requests that it stands for.
+    weight: u32,
+    arrived_micros: u64,
+    sent_micros: Option<u64>,
+    /// When its client has left, unless it has had a response since.
+    left_micros: Option<u64>,
+    is_judged: bool,
+}
+
+/// What the next process needs to continue: the usual traffic, and the caps in thousandths.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandedFloods {
+    flows: Vec<DemandReport>,
+    caps: Vec<HandedCap>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct HandedCap {
+    source: FloodSource,
+    kind: FloodKind,
+    least: u32,
+    size: u32,
+}
+
+impl FloodState {
+    /// Reports whether this node needs exact counts, and those of the other nodes.
+    pub(super) fn is_alert(&self) -> bool {
+        self.has_trouble || self.has_floods()
+    }
+
+    /// Returns the number of floods whose requests have lately waited.
+    pub(super) fn held_back(&self) -> usize {
+        self.caps.values().filter(|cap| cap.is_in_use()).count()
+    }
+
+    /// Returns the caps that are in force, each with its counter in the queue.
+    pub(super) fn caps(&self) -> impl Iterator<Item = (KeyIndex, &FloodCap)> {
+        let enforced = self.caps.iter().filter(|(_, cap)| cap.is_enforced());
+        enforced.filter_map(|(source, cap)| Some((counter(&self.urls, *source)?, cap)))
+    }
+
+    /// Returns the requests a second of each URL class.
+    pub(super) fn rates(&self) -> impl Iterator<Item = (UrlClass, f32)> {
+        let urls = by_url(self.flows.iter().map(|(id, flow)| (id, flow.current)));
+        self.urls.iter().map(move |(url, times)| {
+            (
+                times.class(),
+                urls.get(url)
+                    .map_or(0.0, |url| url.actual.arrived / CURRENT),
+            )
+        })
+    }
+
+    /// Removes the caps. No others are set until the next request arrives.
+    pub(super) fn turn_off(&mut self) {
+        self.caps.clear();
+        self.urls.clear();
+    }
+
+    pub(super) fn must_report(&self) -> bool {
+        self.is_alert() || self.now_micros < self.peer_alert_end_micros
+    }
+
+    pub(super) fn take_reports(&mut self) -> Vec<DemandReport> {
+        let mut reports = self.flows.take_reports();
+        for report in &mut reports {
+            report.is_flood = self
+                .caps
+                .get(&FloodSource::from_report(report))
+                .is_some_and(FloodCap::is_in_use);
+        }
+        reports
+    }
+
+    pub(super) fn add_reports(&mut self, reports: &[DemandReport], is_alert: bool) {
+        if is_alert {
+            self.peer_alert_end_micros = self.now_micros + PEER_ALERT_MICROS;
+        }
+        for report in reports {
+            self.flows.add_report(report);
+            // Only a new node trusts the others, so that they cannot keep each other's caps alive.
+            let source = FloodSource::from_report(report);
+            if report.is_flood && !self.has_seen_calm() && !self.caps.contains_key(&source) {
+                self.flows.forget_usual(source);
+                self.add_cap(
+                    source,
+                    FloodCap::new(FloodKind::Changed, CAP_MIN * CAP_SHARE_MIN, 0.0),
+                );
+            }
+        }
+    }
+
+    pub(super) fn hand_over(&self) -> HandedFloods {
+        let mut caps = Vec::new();
+        for (&source, cap) in self.caps.iter().filter(|(_, cap)| cap.is_enforced()) {
+            let (kind, least, size) = cap.to_parts();
+            caps.push(HandedCap {
+                source,
+                kind,
+                least: (least * 1e3).ceil() as u32,
+                size: (size * 1e3) as u32,
+            });
+        }
+        HandedFloods {
+            flows: self.flows.hand_over(),
+            caps,
+        }
+    }
+
+    pub(super) fn take_over(&mut self, handed: &HandedFloods) {
+        self.flows.take_over(&handed.flows);
+        self.calm_total = USUAL_MEMORY;
+        for cap in &handed.caps {
+            // The previous process still has requests in flight.
+            let size = cap.size as f32 / 1e3 / 2.0;
+            self.add_cap(
+                cap.source,
+                FloodCap::new(cap.kind, cap.least as f32 / 1e3, size),
+            );
+        }
+    }
+
+    pub(super) fn arrive(
+        &mut self,
+        id: CountedFlowId,
+        known: KnownClass,
+        weight: u32,
+    ) -> ObservedRequest {
+        if self.urls.get(&id.url).map(UrlTimes::class) != Some(known.class) {
+            // Other URLs may have had the class before.
+            self.urls.retain(|_, times| times.class() != known.class);
+        }
+        self.urls
+            .entry(id.url)
+            .or_insert(UrlTimes::new(known))
+            .update(known);
+        let handle = self.flows.open(id);
+        let flow = self.flows.flow_mut(handle);
+        flow.new.arrived += weight as f32;
+        flow.waiting += weight;
+        self.arrived_micros = self.now_micros;
+        ObservedRequest {
+            flow: handle,
+            weight,
+            arrived_micros: self.now_micros,
+            sent_micros: None,
+            left_micros: None,
+            is_judged: false,
+        }
+    }
+
+    pub(super) fn send(&mut self, request: &mut ObservedRequest) {
+        if request.sent_micros.is_some() {
+            return;
+        }
+        request.sent_micros = Some(self.now_micros);
+        let elapsed = self.seconds_since(self.reviewed_micros);
+        let flow = self.flows.flow_mut(request.flow);
+        flow.waiting -= request.weight;
+        flow.in_flight += request.weight;
+        flow.new.busy -= request.weight as f32 * elapsed;
+    }
+
+    /// Records that the client of a request gets no response. It is lost if it was nearly late.
+    pub(super) fn abandon(&mut self, request: &mut ObservedRequest) {
+        if request.left_micros.is_some() || request.is_judged {
+            return;
+        }
+        request.left_micros = Some(self.now_micros);
+        self.flows.flow_mut(request.flow).new.left += request.weight as f32;
+        let late_after = self
+            .urls
+            .get(&request.flow.id.url)
+            .and_then(UrlTimes::late_after);
+        if late_after.is_some_and(|time| self.seconds_since(request.arrived_micros) > 0.8 * time) {
+            self.judge(request, true);
+            self.flows.flow_mut(request.flow).new.lost += request.weight as f32;
+        }
+    }
+
+    /// Records the head of a response, for which the backend `took` this time.
+    pub(super) fn respond(&mut self, request: &mut ObservedRequest, took: f32) {
+        request.left_micros = None;
+        if let Some(times) = self.urls.get(&request.flow.id.url)
+            && let Some(sent_micros) = request.sent_micros
+            && !times.is_cache_hit(took)
+        {
+            let queued = sent_micros.saturating_sub(request.arrived_micros) as f32 / 1e6;
+            if !request.is_judged {
+                self.judge(
+                    request,
+                    times.late_after().is_some_and(|time| queued + took > time),
+                );
+            }
+            let counts = &mut self.flows.flow_mut(request.flow).new;
+            counts.responses += request.weight as f32;
+            counts.response_time += request.weight as f32 * took;
+        }
+        request.is_judged = true;
+    }
+
+    /// Stops counting a request. This must be the last call for it.
+    pub(super) fn end(&mut self, request: &mut ObservedRequest) {
+        self.abandon(request);
+        let awaited = request
+            .left_micros
+            .map_or(0.0, |left| self.seconds_since(left));
+        if awaited + 1.0 > AbandonedWork::HELD_MAX.as_secs_f32() && self.is_capped(request.flow.id)
+        {
+            self.backlog_end_micros = self.now_micros + BACKLOG_MICROS;
+        }
+        let elapsed = self.seconds_since(self.reviewed_micros);
+        let flow = self.flows.flow_mut(request.flow);
+        if request.sent_micros.is_some() {
+            flow.in_flight -= request.weight;
+            flow.new.ended += request.weight as f32;
+            flow.new.busy += request.weight as f32 * elapsed;
+        } else {
+            flow.waiting -= request.weight;
+        }
+    }
+
+    /// Lets time pass. `in_flight` returns the requests that count against a cap. Returns true if
+    /// the caps or rates may have changed.
+    pub(super) fn advance(&mut self, now_micros: u64, in_flight: impl Fn(KeyIndex) -> u32) -> bool {
+        // The clocks of workers differ a little. A larger step means that the time was set back.
+        if self.now_micros == 0 || now_micros + 4 * REVIEW_MICROS < self.now_micros {
+            self.now_micros = now_micros;
+            self.stepped_micros = now_micros;
+            self.reviewed_micros = now_micros;
+            self.backlog_end_micros = 0;
+            self.peer_alert_end_micros = 0;
+        }
+        self.now_micros = self.now_micros.max(now_micros);
+        if self.now_micros < self.stepped_micros + STEP_MICROS {
+            return false;
+        }
+        let seconds = self.seconds_since(self.stepped_micros);
+        self.stepped_micros = self.now_micros;
+        for (&source, cap) in &mut self.caps {
+            let has_waiting = self
+                .flows
+                .iter()
+                .any(|(id, flow)| flow.waiting > 0 && id.is_from(source));
+            cap.advance(
+                seconds,
+                counter(&self.urls, source).map_or(0, &in_flight),
+                has_waiting,
+            );
+        }
+        let is_due = self.now_micros >= self.reviewed_micros + REVIEW_MICROS;
+        if is_due {
+            self.review(self.seconds_since(self.reviewed_micros));
+            self.reviewed_micros = self.now_micros;
+        }
+        is_due || self.has_floods()
+    }
+
+    fn judge(&mut self, request: &mut ObservedRequest, is_late: bool) {
+        request.is_judged = true;
+        let counts = &mut self.flows.flow_mut(request.flow).new;
+        counts.judged += request.weight as f32;
+        if is_late {
+            counts.late += request.weight as f32;
+        }
+        if !self.is_capped(request.flow.id)
+            && let Some(times) = self.urls.get_mut(&request.flow.id.url)
+        {
+            times.note_request(is_late);
+        }
+    }
+
+    fn review(&mut self, seconds: f32) {
+        self.age += seconds;
+        self.caps.retain(|_, cap| !cap.is_forgotten());
+        // Delays that no flood explains become usual in the end, and sooner just after a start.
+        let is_usual = !self.has_floods()
+            && (self.late_for == 0.0 || self.late_for > USUAL_MEMORY.min(0.4 * self.age));
+        let has_seen_calm = self.has_seen_calm();
+        self.flows.review(seconds, is_usual, |url| {
+            self.urls.get(&url)?.usual_bound(has_seen_calm)
+        });
+        if self.flows.is_idle() {
+            self.age = 0.0;
+            self.calm_total = 0.0;
+        }
+        self.look_for_trouble(seconds);
+        if self.has_trouble && !self.urls.is_empty() {
+            self.find_floods();
+        }
+        self.narrow_caps();
+        self.look_for_slowdown(seconds);
+        let others = self.others(|flow| flow.recent);
+        self.review_caps(seconds, &others);
+        if self.has_floods() && self.harm() == HarmLevel::None {
+            self.flows.follow_rates(&others, seconds, |id| {
+                id.sources().any(|source| self.caps.contains_key(&source))
+            });
+        }
+        for (url, times) in &mut self.urls {
+            let recent = others.get(url).copied().unwrap_or_default();
+            times.review(recent.actual, seconds, is_usual, self.age);
+        }
+    }
+
+    fn look_for_trouble(&mut self, seconds: f32) {
+        let urls = by_url(self.flows.iter().map(|(id, flow)| (id, flow.recent)));
+        let urls = merge_quiet(urls.into_values());
+        self.has_trouble = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
+        let is_late = urls
+            .iter()
+            .any(|url| url.has_settled() && url.is_troubled(CHANCE));
+        self.late_for = if is_late {
+            self.late_for + seconds
+        } else {
+            0.0
+        };
+        if !is_late && !self.has_floods() && !self.flows.has_outage() {
+            self.calm_total += seconds;
+        }
+        // A quiet site loses no client for a moment now and then.
+        self.losing_for = if self.has_trouble && self.harm() == HarmLevel::Losses {
+            self.losing_for + seconds
+        } else {
+            (self.losing_for - 4.0 * seconds).clamp(0.0, RECENT)
+        };
+    }
+
+    fn find_floods(&mut self) {
+        for _ in 0..CAPS_MAX {
+            let mut flows = Vec::new();
+            let mut capped_time = 0.0;
+            for (id, flow) in self.flows.iter() {
+                if self.is_capped(id) {
+                    capped_time += flow.recent.actual.busy;
+                } else if !self.urls.get(&id.url).is_some_and(UrlTimes::has_slowdown) {
+                    flows.push((id, flow.recent));
+                }
+            }
+            // The backlog of a known flood explains the losses for a while.
+            let time_min = if self.held_back() > 0 {
+                USUAL_MEMORY / 2.0
+            } else {
+                RECENT
+            };
+            let Some(flood) = suspects::find(&flows, capped_time, self.losing_for > time_min)
+            else {
+                return;
+            };
+            self.losing_for = self.losing_for.min(RECENT);
+            self.flows.discard_pending();
+            self.add_cap(flood.source, self.first_cap(flood));
+        }
+    }
+
+    /// A flood resumes with what its current responses would need without a queue.
+    fn first_cap(&self, flood: Suspect) -> FloodCap {
+        let usual = flood.victims.usual;
+        let mut served_load = 0.0;
+        for (id, flow) in self.flows.iter().filter(|(id, _)| id.is_from(flood.source)) {
+            let time = self
+                .urls
+                .get(&id.url)
+                .and_then(UrlTimes::usual)
+                .unwrap_or(0.0);
+            served_load += flow.current.actual.responses / CURRENT * time.min(usual.mean_time());
+        }
+        let least = CAP_MIN.max(CAP_SHARE_MIN * usual.busy / RECENT);
+        let share = self.flows.local_share();
+        FloodCap::new(flood.kind, least * share, served_load * share)
+    }
+
+    /// Adds a cap. If there are too many, it replaces one that is not in use, or else that of a
+    /// client: a flood from ever more addresses must not keep its URL from getting one.
+    fn add_cap(&mut self, source: FloodSource, cap: FloodCap) {
+        if self.caps.len() >= CAPS_MAX {
+            let unused = self.caps.iter().find(|(_, cap)| !cap.is_in_use());
+            if let Some((&old, _)) = unused.or(self.caps.last_key_value()) {
+                self.caps.remove(&old);
+            }
+        }
+        self.caps.insert(source, cap);
+    }
+
+    /// Passes the cap of a URL class on to the few clients that turn out to flood it.
+    fn narrow_caps(&mut self) {
+        for (source, cap) in self.caps.clone() {
+            if let FloodSource::Url(url) = source
+                && cap.is_in_use()
+            {
+                let flows: Vec<_> = self
+                    .flows
+                    .iter()
+                    .map(|(id, flow)| (id, flow.recent))
+                    .collect();
+                let clients = suspects::flooding_clients(&flows, url);
+                for client in &clients {
+                    if !self.has_cap(*client) {
+                        self.add_cap(*client, cap.share(clients.len()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Relaxes the caps if the others stay harmed although the floods have left the backends.
+    fn look_for_slowdown(&mut self, seconds: f32) {
+        if !self.have_floods_left() {
+            self.in_vain_for = 0.0;
+            return self.urls.values_mut().for_each(UrlTimes::drop_suspicion);
+        }
+        self.in_vain_for += seconds;
+        if self.in_vain_for < RECENT || self.harm() == HarmLevel::None {
+            return;
+        }
+        self.in_vain_for = 0.0;
+        let current = self.others(|flow| flow.current);
+        let mut load = 0.0;
+        for (url, recent) in self.others(|flow| flow.recent) {
+            if let Some(times) = self.urls.get_mut(&url)
+                && recent.is_troubled(0.0)
+            {
+                // It is about to recover.
+                if current[&url].actual.late_share() < 0.5 * recent.actual.late_share() {
+                    times.drop_suspicion();
+                }
+
+                times.suspect_slowdown(recent.actual);
+                load += current[&url].actual.busy / CURRENT;
+            }
+        }
+        if self.harm() == HarmLevel::None {
+            let size =
+                CAP_SHARE_MIN / 2.0 * load * self.flows.local_share() / self.held_back() as f32;
+            for cap in self.caps.values_mut().filter(|cap| cap.is_in_use()) {
+                cap.relax(size);
+            }
+        }
+    }
+
+    fn have_floods_left(&self) -> bool {
+        let busy = |is_capped| -> f32 {
+            let flows = self
+                .flows
+                .iter()
+                .filter(|(id, _)| self.is_capped(*id) == is_capped);
+            flows.map(|(_, flow)| flow.current.actual.busy).sum()
+        };
+        self.held_back() > 0
+            && self
+                .caps
+                .values()
+                .filter(|cap| cap.is_in_use())
+                .all(FloodCap::is_at_minimum)
+            && self.now_micros >= self.backlog_end_micros
+            && busy(true) <= busy(false)
+    }
+
+    fn review_caps(&mut self, seconds: f32, others: &BTreeMap<UrlId, Demand>) {
+        if self.caps.is_empty() {
+            return;
+        }
+        let harm = self.harm();
+        let share = self.flows.local_share();
+        for (source, mut cap) in self.caps.clone() {
+            let flows = self
+                .flows
+                .iter()
+                .filter(|(id, _)| self.counts_for(*id, source));
+            let recent: Demand = flows.clone().map(|(_, flow)| flow.recent).sum();
+            let current: Demand = flows.clone().map(|(_, flow)| flow.current).sum();
+            // Its waiting requests must not all be released at once.
+            let waiting: u32 = flows.map(|(_, flow)| flow.waiting).sum();
+            let backlog = 2.0 * waiting as f32 / share / recent.usual.arrived.max(f32::EPSILON);
+            let quickest = others
+                .iter()
+                .filter(|(url, demand)| {
+                    FloodSource::Url(**url) != source && demand.is_established()
+                })
+                .map(|(_, demand)| *demand)
+                .min_by(|one, other| one.usual.mean_time().total_cmp(&other.usual.mean_time()));
+            // The recent requests matter only while hardly any current one has ended.
+            let mut latest = current.actual;
+            latest += recent.actual * 0.03;
+            cap.review(CapReview {
+                seconds,
+                harm,
+                growth: backlog
+                    .max(recent.growth() / quickest.map_or(1.0, Demand::certain_growth).max(1.0)),
+                cost: quickest.map_or(1.0, |others| cost_factor(recent, others)),
+                is_slower: is_slower(recent),
+                usual_load: recent.usual.busy / RECENT * share,
+                load: current.actual.busy / CURRENT,
+                request_time: latest.busy / latest.ended.max(f32::EPSILON),
+                usual_time: recent.usual.mean_time(),
+                gap: RECENT / (recent.actual.ended + 0.5),
+                random: super::random_share(self.arrived_micros),
+            });
+            self.caps.insert(source, cap);
+        }
+    }
+
+    /// Returns the worst harm to any URL class that floods may be to blame for.
+    fn harm(&self) -> HarmLevel {
+        let recent = self.others(|flow| flow.recent);
+        let mut worst = HarmLevel::None;
+        let mut quiet = (Demand::default(), Demand::default());
+        for (url, current) in self.others(|flow| flow.current) {
+            let is_excused = self
+                .urls
+                .get(&url)
+                .is_some_and(|times| times.has_slowdown() || times.has_recovered(current.actual));
+            if is_excused {
+                continue;
+            }
+            if recent[&url].is_quiet() {
+                quiet.0 += recent[&url];
+                quiet.1 += current;
+            } else {
+                worst = worst.max(HarmLevel::new(recent[&url], current));
+            }
+        }
+        worst.max(HarmLevel::new(quiet.0, quiet.1))
+    }
+
+    /// Returns the requests of each URL class in a `period`, without those of floods.
+    fn others(&self, period: fn(&CountedFlow) -> Demand) -> BTreeMap<UrlId, Demand> {
+        let others = self
+            .flows
+            .iter()
+            .filter(|(id, flow)| !self.is_capped(*id) && !is_surging_client(*id, flow.recent));
+        by_url(others.map(|(id, flow)| (id, period(flow))))
+    }
+
+    /// A client with a cap of its own does not count for its URL class.
+    fn counts_for(&self, id: CountedFlowId, source: FloodSource) -> bool {
+        id.sources()
+            .find(|own| *own == source || self.has_cap(*own))
+            == Some(source)
+    }
+
+    /// If not, it may have begun in the middle of an incident. Some groups are never calm.
+    fn has_seen_calm(&self) -> bool {
+        self.calm_total >= 2.0 * RECENT || self.age > 4.0 * USUAL_MEMORY
+    }
+
+    fn has_floods(&self) -> bool {
+        self.caps.values().any(FloodCap::is_enforced)
+    }
+
+    fn has_cap(&self, source: FloodSource) -> bool {
+        self.caps.get(&source).is_some_and(FloodCap::is_enforced)
+    }
+
+    fn is_capped(&self, id: CountedFlowId) -> bool {
+        id.sources().any(|source| self.has_cap(source))
+    }
+
+    fn seconds_since(&self, micros: u64) -> f32 {
+        self.now_micros.saturating_sub(micros) as f32 / 1e6
+    }
+}
+
+/// Returns the counter of the queue for a source. A URL class has none before its first request.
+fn counter(urls: &BTreeMap<UrlId, UrlTimes>, source: FloodSource) -> Option<KeyIndex> {
+    match source {
+        FloodSource::Url(url) => Some(urls.get(&url)?.class().into()),
+        FloodSource::Client(bits) => KeyIndex::client_from_bits(bits),
+    }
+}

@@ -1,0 +1,226 @@
+//! Decides which client or URL class is a flood. Times are in seconds.
+//!
+//! Each is compared with its own past and with its victims. A slow database or a crowd changes all
+//! requests alike, so neither makes a flood.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::counts::{CHANCE, Demand, RECENT, RequestCounts, merge_quiet};
+use super::flows::{CountedFlowId, FloodSource, UrlId, by_url};
+
+/// A flood needs this many times the backend time that its past and the other requests explain.
+pub(super) const FLOOD_FACTOR: f32 = 2.0;
+
+/// A flood has at least this share of the backend time of its victims, and of any other flood.
+const SHARE_MIN: f32 = 1.0 / 12.0;
+
+/// By this factor, one time or load is far above another.
+const FAR_MORE: f32 = 3.0;
+
+/// A crowd excuses at most this much growth, because it may be a second flood.
+const CROWD_GROWTH_MAX: f32 = 12.0;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum FloodKind {
+    /// It has far more requests than usual, or they have become far slower than the others.
+    Changed,
+    /// It has not changed, but has most of the backend time while the others are starved.
+    Dominant,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Suspect {
+    pub(super) source: FloodSource,
+    pub(super) kind: FloodKind,
+    pub(super) victims: Demand,
+    /// The backend time beyond what was to be expected.
+    excess: f32,
+    usual_requests: f32,
+}
+
+/// Returns the flood among these recent `flows` whose cap would hold back the fewest usual
+/// requests. Known floods have used `capped_time`. An unchanged source qualifies only if the loss
+/// of clients `has_lasted`.
+pub(super) fn find(
+    flows: &[(CountedFlowId, Demand)],
+    capped_time: f32,
+    has_lasted: bool,
+) -> Option<Suspect> {
+    let mut sources = BTreeMap::<FloodSource, Demand>::new();
+    for (id, demand) in flows {
+        for source in id.sources() {
+            *sources.entry(source).or_default() += *demand;
+        }
+    }
+    let suspects: Vec<_> = sources
+        .into_iter()
+        .filter(|(source, own)| is_significant(*source, own.actual))
+        .filter_map(|(source, own)| Suspect::examine(source, own, flows, has_lasted))
+        .collect();
+    let largest = suspects
+        .iter()
+        .map(|suspect| suspect.excess)
+        .fold(capped_time, f32::max);
+    suspects
+        .into_iter()
+        .filter(|suspect| suspect.excess > SHARE_MIN * largest)
+        .min_by(|one, other| one.price().total_cmp(&other.price()))
+}
+
+/// Returns the new clients that account for most requests of a URL class .
+pub(super) fn flooding_clients(flows: &[(CountedFlowId, Demand)], url: UrlId) -> Vec<FloodSource> {
+    let total = |source| -> Demand {
+        flows
+            .iter()
+            .filter(|(id, _)| id.is_from(source))
+            .map(|(_, demand)| *demand)
+            .sum()
+    };
+    let class = total(FloodSource::Url(url));
+    let mut clients = Vec::new();
+    let mut requests = 0.0;
+    for &(id, demand) in flows.iter().filter(|(id, _)| id.url == url) {
+        // A client with many usual requests may be a proxy.
+        if let Some(client) = id.client.map(FloodSource::Client)
+            && is_surging_client(id, demand)
+            && demand.actual.arrived > SHARE_MIN * class.actual.arrived
+            && FAR_MORE * total(client).usual.arrived <= class.usual.arrived
+        {
+            clients.push(client);
+            requests += demand.actual.arrived;
+        }
+    }
+    if 2.0 * requests < class.actual.arrived {
+        clients.clear();
+    }
+    clients
+}
+
+/// Such a client is no victim. Otherwise it could get others capped by cancelling its requests.
+/// One that usually sends two requests a second may be a proxy whose users have multiplied.
+pub(super) fn is_surging_client(id: CountedFlowId, recent: Demand) -> bool {
+    id.client.is_some()
+        && recent.usual.arrived < 2.0 * RECENT
+        && recent.certain_growth() > FLOOD_FACTOR
+}
+
+/// Returns how many times as long requests take as the delay of the `others` explains; at least 1.
+pub(super) fn cost_factor(own: Demand, others: Demand) -> f32 {
+    if own.actual.are_prompt() {
+        return 1.0;
+    }
+    // A queue adds the same time to all requests, and a shared CPU multiplies them alike.
+    let usual_ratio = own.usual.mean_time() / others.usual.mean_time();
+    let explained = (others.actual.time_bound() * usual_ratio.max(1.0)).max(own.usual.mean_time());
+    let certainty = own.actual.present() / (own.actual.present() + 1.0);
+    (certainty * own.actual.mean_time() / explained).max(1.0)
+}
+
+/// Reports whether requests take far longer than usual.
+pub(super) fn is_slower(demand: Demand) -> bool {
+    !demand.actual.are_prompt()
+        && demand.actual.mean_time() > FLOOD_FACTOR * demand.usual.mean_time()
+}
+
+impl Suspect {
+    fn examine(
+        source: FloodSource,
+        own: Demand,
+        flows: &[(CountedFlowId, Demand)],
+        has_lasted: bool,
+    ) -> Option<Suspect> {
+        let others = by_url(
+            flows
+                .iter()
+                .copied()
+                .filter(|(id, demand)| !id.is_from(source) && !is_surging_client(*id, *demand)),
+        );
+        let others = merge_quiet(others.into_values());
+        let victims: Demand = others
+            .iter()
+            .copied()
+            .filter(|url| url.loses_clients() || is_crowded_out(*url, own))
+            .sum();
+        if !victims.is_established() || !shares_queue(own, victims, others.iter().copied()) {
+            return None;
+        }
+        let growth = own.certain_growth() / crowd_growth(others.into_iter());
+        // A client that waits for its responses sends fewer requests when they turn costly.
+        let factor = growth.max(0.8) * cost_factor(own, victims);
+        let kind = if factor > FLOOD_FACTOR {
+            FloodKind::Changed
+        } else if has_lasted && is_dominant(source, own, victims) {
+            FloodKind::Dominant
+        } else {
+            return None;
+        };
+        let excess = own.actual.busy * (1.0 - factor.max(FLOOD_FACTOR).recip());
+        (excess > SHARE_MIN * victims.actual.busy).then_some(Suspect {
+            source,
+            kind,
+            victims,
+            excess,
+            usual_requests: own.usual.arrived,
+        })
+    }
+
+    fn price(&self) -> f32 {
+        (self.usual_requests + 0.1) / self.excess
+    }
+}
+
+/// Among many clients, some have a few requests or long polls by chance.
+fn is_significant(source: FloodSource, recent: RequestCounts) -> bool {
+    let load = recent.busy / RECENT;
+    let is_enough = matches!(source, FloodSource::Url(_))
+        || recent.present() > 2.0 * CHANCE + 1.0
+        || load > CHANCE && !recent.are_prompt();
+    is_enough && recent.present() > CHANCE + 0.5 && load > 0.5
+}
+
+/// Reports whether a suspect may wait for the same thing as its victims. If it is not late, and
+/// neither are most pages, the victims have a problem of their own.
+fn shares_queue(own: Demand, victims: Demand, others: impl Iterator<Item = Demand>) -> bool {
+    let healthy: Demand = others.filter(|url| url.is_healthy_page()).sum();
+    let is_widespread = healthy.usual.responses < victims.usual.responses;
+    own.actual.late_share() > 0.5
+        || (is_widespread || own.actual.left_share() > 0.8)
+            && FAR_MORE * own.delay() > victims.delay()
+}
+
+/// Reports whether a URL class is delayed by seconds beside a far larger `suspect`. By the time
+/// that patient clients give up, the backlog could take minutes.
+fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
+    url.is_established()
+        && url.is_piling_up(RECENT)
+        && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 1.0
+        && suspect.actual.busy > FAR_MORE * url.actual.busy
+}
+
+/// Returns how many times their usual requests the delayed URL classes have; at least 1.
+fn crowd_growth(urls: impl Iterator<Item = Demand>) -> f32 {
+    let crowd: Demand = urls
+        .filter(|url| url.is_troubled(0.0) && url.is_established())
+        .sum();
+    crowd.certain_growth().clamp(1.0, CROWD_GROWTH_MAX)
+}
+
+/// A flood counts as usual if it has grown slowly, or was there before the group had the key.
+fn is_dominant(source: FloodSource, own: Demand, victims: Demand) -> bool {
+    let share = own.actual.busy / victims.actual.busy;
+    let is_heavy =
+        share > 1.0 && own.actual.mean_time() > FLOOD_FACTOR * victims.actual.time_bound();
+    // Long polls take no longer in an overload.
+    let is_delayed = own.has_settled() && is_slower(own);
+    // One that is no longer served either has little to lose, even if it is a proxy.
+    let is_unserved = (own.actual.left_share() > 0.8 || own.actual.lost_share() > 0.8)
+        && own.usual.left_share() < 0.5;
+    let is_suspect = match source {
+        FloodSource::Client(_) => true,
+        FloodSource::Url(_) => own.usual.mean_time() > FAR_MORE * victims.usual.mean_time() + 1.0,
+    };
+    let is_futile = is_unserved && is_suspect && share > 0.2;
+    victims.actual.lost_share() > 0.5 && (is_heavy && is_delayed || is_futile)
+}

@@ -1,0 +1,177 @@
+//! What the simulator cannot show: upgrades, restarts, uploads, and a key that comes late.
+
+use std::time::Duration;
+
+use super::*;
+
+const TICK_MICROS: u64 = 100_000;
+const FLOODER: u16 = 4000;
+
+/// Ten requests a second. Times are in ticks.
+#[derive(Clone, Copy)]
+struct SteadyRequests {
+    url: u32,
+    /// `None` for many clients.
+    client: Option<u16>,
+    upload: u64,
+    took: u64,
+    is_served: bool,
+    /// What the history of the group has.
+    usual_rate: Option<f32>,
+}
+
+const PAGES: SteadyRequests = SteadyRequests {
+    url: 0,
+    client: None,
+    upload: 0,
+    took: 1,
+    is_served: true,
+    usual_rate: None,
+};
+const LOST_PAGES: SteadyRequests = SteadyRequests {
+    took: 10,
+    is_served: false,
+    ..PAGES
+};
+const FLOOD: SteadyRequests = SteadyRequests {
+    client: Some(FLOODER),
+    ..LOST_PAGES
+};
+
+/// A node whose requests ignore their caps.
+#[derive(Default)]
+struct ObservingNode {
+    state: FloodState,
+    ticks: u64,
+    in_flight: Vec<(u64, SteadyRequests, ObservedRequest)>,
+}
+
+impl ObservingNode {
+    fn flooded() -> ObservingNode {
+        let mut node = ObservingNode::default();
+        node.run(30, &[PAGES]);
+        node.run(4, &[LOST_PAGES, FLOOD]);
+        node
+    }
+
+    fn run(&mut self, seconds: u64, streams: &[SteadyRequests]) {
+        for _ in 0..10 * seconds {
+            self.ticks += 1;
+            self.state.advance(self.ticks * TICK_MICROS, |_| 0);
+            for (_, stream, mut request) in self
+                .in_flight
+                .extract_if(.., |(end, ..)| *end <= self.ticks)
+            {
+                if stream.is_served {
+                    self.state.respond(&mut request, stream.took as f32 / 10.0);
+                }
+                self.state.end(&mut request);
+            }
+            for &stream in streams {
+                let id = CountedFlowId {
+                    url: stream.url,
+                    client: stream.client.or(Some(self.ticks as u16 % 500)),
+                };
+                let known = KnownClass {
+                    class: u64::from(stream.url).into(),
+                    usual: Some(Duration::from_micros(TICK_MICROS)),
+                    is_prompt: true,
+                    is_mostly_left: false,
+                    rate: stream.usual_rate,
+                };
+                let mut request = self.state.arrive(id, known, 1);
+                self.state.send(&mut request);
+                self.in_flight
+                    .push((self.ticks + stream.upload + stream.took, stream, request));
+            }
+        }
+    }
+
+    fn capped(&self) -> Vec<u16> {
+        self.state.caps().map(|(key, _)| key.to_bits()).collect()
+    }
+}
+
+#[test]
+fn new_client_is_capped_only_while_others_are_harmed() {
+    assert_eq!(ObservingNode::flooded().capped(), [FLOODER]);
+    let mut node = ObservingNode::default();
+    node.run(30, &[PAGES]);
+    node.run(20, &[PAGES, FLOOD]);
+    assert!(node.capped().is_empty());
+}
+
+#[test]
+fn usual_uploads_are_no_flood() {
+    let uploads = SteadyRequests {
+        url: 1,
+        upload: 50,
+        ..PAGES
+    };
+    let late = SteadyRequests {
+        is_served: true,
+        ..LOST_PAGES
+    };
+    let mut node = ObservingNode::default();
+    node.run(60, &[PAGES, PAGES, uploads]);
+    node.run(20, &[LOST_PAGES, late, uploads, FLOOD]);
+    assert_eq!(node.capped(), [FLOODER]);
+}
+
+#[test]
+fn flood_that_began_before_the_key_is_found_by_the_rate_of_its_url() {
+    let streams = [LOST_PAGES, FLOOD].map(|stream| SteadyRequests {
+        usual_rate: Some(10.0),
+        ..stream
+    });
+    let mut node = ObservingNode::default();
+    node.run(6, &streams);
+    assert_eq!(node.capped(), [FLOODER]);
+}
+
+#[test]
+fn next_process_keeps_the_cap() {
+    let json = serde_json::to_string(&ObservingNode::flooded().state.hand_over()).unwrap();
+    let mut next = ObservingNode::default();
+    next.state.take_over(&serde_json::from_str(&json).unwrap());
+    next.run(30, &[PAGES, FLOOD]);
+    assert_eq!(next.capped(), [FLOODER]);
+}
+
+#[test]
+fn only_a_new_node_adopts_the_caps_of_another() {
+    let reports = ObservingNode::flooded().state.take_reports();
+    for (seconds, expected) in [(2, &[FLOODER][..]), (30, &[])] {
+        let mut node = ObservingNode::default();
+        node.run(seconds, &[PAGES]);
+        node.state.add_reports(&reports, true);
+        assert_eq!(node.capped(), expected);
+    }
+}
+
+#[test]
+fn no_cap_returns_after_the_key_is_removed() {
+    let mut node = ObservingNode::flooded();
+    node.state.turn_off();
+    node.run(2, &[]);
+    assert!(node.capped().is_empty());
+}
+
+#[test]
+fn reports_with_any_counts_keep_the_caps_few_and_finite() {
+    let mut node = ObservingNode::flooded();
+    let reports = (0..2000).map(|url: u32| {
+        let counts = |bits: u32| std::array::from_fn(|index| (bits >> index & 1) * u32::MAX);
+        DemandReport {
+            url: url % 3,
+            client: Some(url as u16),
+            is_flood: true,
+            actual: counts(url),
+            usual: counts(url / 4),
+        }
+    });
+    node.state.add_reports(&reports.collect::<Vec<_>>(), true);
+    node.run(1, &[PAGES]);
+    assert!(node.capped().len() <= 64);
+    assert!(node.state.caps().all(|(_, cap)| cap.size().is_finite()));
+}
