@@ -236,8 +236,8 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
     }
     if let Some(floods @ 1..) = group.auto_limit.as_ref().map(|limit| limit.floods) {
         let text = match floods {
-            1 => format!("group {name} holds back a flood from one client or URL"),
-            _ => format!("group {name} holds back floods from {floods} clients or URLs"),
+            1 => format!("group {name} holds back a client or URL that may be a flood"),
+            _ => format!("group {name} holds back {floods} clients or URLs that may be floods"),
         };
         list.add(Notice, Kind::GroupLimited, text)
             .about(subject())

@@ -188,6 +188,54 @@ fn url_that_turns_costly_at_its_usual_rate_is_held_back() {
     }
 }
 
+/// In the long queue, its requests took no longer than the pages. The main page was capped instead.
+#[test]
+#[ignore = "takes a while"]
+fn costly_url_is_found_although_a_queue_hides_its_cost() {
+    for (nodes, patience, discipline) in [
+        (1, "300ms", "queue"),
+        (5, "30s", "queue"),
+        (1, "30s", "sharing"),
+    ] {
+        let url =
+            format!("url = 5, keys = 200, rate = 24, patience = '{patience}', measured = false");
+        let scenario = load(&format!(
+            "warmup = '210s'\nduration = '60s'\nnodes.count = {nodes}\n{slow}\n\
+             backends = [{{ count = 2, capacity = 8, discipline = '{discipline}' }}]\n\
+             traffic = {{ rate = 4, patience = '10s', kind = [\n\
+             {{ name = 'hits', {url}, lasts = '{ONSET}s', {} }},\n\
+             {{ name = 'misses', {url}, at = '{ONSET}s', {slow} }}] }}\n\
+             group.requests_max = 'auto'",
+            work(0.005, 0.3),
+            slow = work(2.0, 0.3),
+        ));
+        let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+        assert!(served > 0.9, "{nodes}, {patience}, {discipline}: {served}");
+    }
+}
+
+/// The slots of five nodes looked like a backlog, so the isolation lasted as long as the slowdown.
+#[test]
+#[ignore = "takes a while"]
+fn isolation_ends_if_the_backends_have_become_slower() {
+    let scenario = load(&format!(
+        "warmup = '150s'\nduration = '60s'\nnodes.count = 5\n{}\n\
+         backends = [{{ capacity = 400, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 6, patience = '3s', kind = [\n\
+         {{ name = 'report', url = 1, rate = 3, patience = '30s' }}] }}\n\
+         failure = [{{ kind = 'delay', by = '5s', at = '{ONSET}s', share = 1.0 }}]\n\
+         group.requests_max = 'auto'",
+        work(0.5, 0.3),
+    ));
+    let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
+    assert!(
+        result.limited_until.is_some_and(|end| end < 150.0),
+        "{:?}",
+        result.limited_until
+    );
+    assert!(result.kinds[1].availability() > 0.99);
+}
+
 /// Such a backend acknowledges a flood while it still works on it. Its delay became the base time,
 /// and the cap of the flood rose to hundreds.
 #[test]

@@ -4,7 +4,7 @@
 //! fraction, because one slow request from each of many nodes can fill a backend. There are then
 //! pauses between the requests (Kumar et al., "Swift", 2020).
 
-use super::counts::{CURRENT, Demand};
+use super::counts::{CURRENT, Demand, POLL_TIME};
 use super::suspects::{FLOOD_FACTOR, FloodKind};
 use crate::backends::attempt::AbandonedWork;
 
@@ -23,6 +23,14 @@ const CAUTION: f32 = 12.0;
 
 /// The longest round of a cap that is shrinking, or has not helped.
 const SHORT_ROUND: f32 = 5.0;
+
+/// An isolated source gets the slots for its usual requests if each took at most this long, because
+/// the rest may be long polls. While it is stopped, at least this share of those is left.
+const WORK_TIME_MAX: f32 = 0.4;
+const TRUST_MIN: f32 = 0.4;
+
+/// The cap of a cleared source grows by this share in a second.
+const LIFT_RATE: f32 = 0.1;
 
 /// Longer requests count with this time, because they may be long polls.
 const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
@@ -45,6 +53,8 @@ pub(super) struct CapReview {
     pub(super) cost: f32,
     /// True if its requests take far longer than usual, for whatever reason.
     pub(super) is_slower: bool,
+    /// True if its latest requests show that it is a victim.
+    pub(super) is_cleared: bool,
     /// Its usual requests in flight through this node, and its current ones through all nodes.
     pub(super) usual_load: f32,
     pub(super) load: f32,
@@ -80,6 +90,8 @@ enum CapState {
     /// Other clients are giving up.
     Stopped,
     Open,
+    /// Its source was a victim. The cap only keeps its waiting requests from being sent at once.
+    Lifting,
     /// Its source behaves as usual again, so the cap has no effect.
     Dormant,
 }
@@ -146,8 +158,16 @@ impl FloodCap {
         )
     }
 
+    pub(super) fn is_isolated(&self) -> bool {
+        self.kind == FloodKind::Isolated
+    }
+
     pub(super) fn is_enforced(&self) -> bool {
-        self.state != CapState::Dormant
+        matches!(self.state, CapState::Stopped | CapState::Open)
+    }
+
+    pub(super) fn is_lifting(&self) -> bool {
+        self.state == CapState::Lifting
     }
 
     pub(super) fn is_in_use(&self) -> bool {
@@ -164,8 +184,9 @@ impl FloodCap {
 
     pub(super) fn size(&self) -> f32 {
         match self.state {
+            CapState::Stopped if self.is_isolated() => self.floor + self.extra_min,
             CapState::Stopped => self.floor.floor(),
-            CapState::Open | CapState::Dormant => self.floor + self.extra,
+            CapState::Open | CapState::Lifting | CapState::Dormant => self.floor + self.extra,
         }
     }
 
@@ -181,11 +202,14 @@ impl FloodCap {
     /// Lets these `seconds` pass, in which the flood had these requests.
     pub(super) fn advance(&mut self, seconds: f32, in_flight: u32, has_waiting: bool) {
         self.since_wait += seconds;
-        if self.is_enforced() && has_waiting && in_flight >= self.slots() {
+        if self.state != CapState::Dormant && has_waiting && in_flight >= self.slots() {
             self.since_wait = 0.0;
         }
         let used = (in_flight as f32).min(self.size().ceil());
-        self.debt = (self.debt + (used - self.size()) * seconds).clamp(0.0, REQUEST_TIME_MAX);
+        // An isolated source needs requests to be cleared, and mostly waits behind others.
+        let is_probing = self.is_isolated() && self.state == CapState::Stopped;
+        let debt_max = if is_probing { 1.0 } else { REQUEST_TIME_MAX };
+        self.debt = (self.debt + (used - self.size()) * seconds).clamp(0.0, debt_max);
     }
 
     /// Lets it grow quickly from this size, because holding the flood back has not helped.
@@ -198,6 +222,12 @@ impl FloodCap {
     }
 
     pub(super) fn review(&mut self, review: CapReview) {
+        // Long polls that have turned into work take their usual time even if they do harm.
+        let is_known =
+            review.usual_time >= POLL_TIME && matches!(self.history, CapHistory::HarmfulAt(_));
+        if self.is_lifting() || self.is_isolated() && review.is_cleared && !is_known {
+            return self.lift(review);
+        }
         let was_stopped = self.state == CapState::Stopped;
         self.state = self.next_state(review);
         self.since_decrease += review.seconds;
@@ -205,14 +235,13 @@ impl FloodCap {
         if review.harm == HarmLevel::None
             && self.history == CapHistory::Untried
             && !self.has_grown
-            && review.usual_time < 1.0
+            && review.usual_time < POLL_TIME
         {
             self.trust = 1.0;
         }
-        // The usual users of a source get little of its slots in a large flood.
-        self.floor = self.trust * review.usual_load * (1.5 * FLOOD_FACTOR / review.growth).min(1.0);
+        self.floor = review.usual_load * self.usual_share(review);
         let request_time = review.request_time.min(REQUEST_TIME_MAX);
-        if was_stopped {
+        if was_stopped && !self.is_isolated() {
             // Otherwise all nodes would resume at the same moment.
             self.debt = review.random * request_time;
         }
@@ -228,13 +257,41 @@ impl FloodCap {
         }
     }
 
+    /// Returns the share of its usual load that a source keeps while it is stopped.
+    fn usual_share(&self, review: CapReview) -> f32 {
+        if !self.is_isolated() {
+            // The usual users of a source get little of its slots in a large flood.
+            return self.trust * (1.5 * FLOOD_FACTOR / review.growth).min(1.0);
+        }
+        let work = (WORK_TIME_MAX / review.usual_time).min(1.0);
+        if review.usual_time < POLL_TIME {
+            work
+        } else {
+            work * self.trust.max(TRUST_MIN)
+        }
+    }
+
+    fn lift(&mut self, review: CapReview) {
+        self.debt = 0.0;
+        self.floor = review.usual_load;
+        self.extra =
+            self.extra.max(review.usual_load / 2.0).max(1.0) * (1.0 + LIFT_RATE * review.seconds);
+        self.state = if self.since_wait > CURRENT {
+            CapState::Dormant
+        } else {
+            CapState::Lifting
+        };
+    }
+
     fn next_state(&self, review: CapReview) -> CapState {
         // A backlog hides the cost of a request.
         let may_be_costly = review.is_slower
             && (review.harm > HarmLevel::None || self.since_decrease < 3.0 * IN_USE);
         let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
             || may_be_costly
-            || self.kind == FloodKind::Dominant && self.is_in_use();
+            || (self.kind == FloodKind::Dominant || review.usual_time >= POLL_TIME) && self.is_in_use()
+            // On a quiet node, few of its requests wait.
+            || self.is_isolated() && (review.harm == HarmLevel::Losses || self.since_wait < 3.0 * IN_USE);
         let is_flood =
             review.growth * review.cost > FLOOD_FACTOR || self.is_enforced() && is_unusual;
         if !is_flood {

@@ -12,6 +12,9 @@ use crate::backends::judgement::{LATE_MIN, WORK_MILLIS_MIN};
 pub(super) const RECENT: f32 = 8.0;
 pub(super) const CURRENT: f32 = 1.5;
 
+/// Requests that usually take this long may be long polls, which need no worker.
+pub(super) const POLL_TIME: f32 = 0.8;
+
 /// This many late or lost requests may be chance.
 pub(super) const CHANCE: f32 = 2.0;
 

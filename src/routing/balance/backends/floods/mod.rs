@@ -9,6 +9,7 @@
 mod cap;
 mod counts;
 mod flows;
+mod isolation;
 mod state;
 mod suspects;
 #[cfg(test)]
@@ -148,6 +149,7 @@ impl FloodControl {
             usual: history.usual_time(class),
             is_prompt: history.is_prompt(class),
             is_mostly_left: history.is_mostly_left(class),
+            is_limited: group.throttled_classes().contains(class),
             rate: history.usual_rate(class, now_micros),
         };
         Some(FloodSample {
@@ -178,8 +180,8 @@ impl FloodControl {
             .set_flood_caps(state.caps().map(|(key, cap)| (key, cap.slots())).collect());
         match (self.name.get(), had_caps, self.queue.has_flood_caps()) {
             (Some(name), false, true) => tracing::warn!(
-                "group {name} holds back a client or URL that crowds out the others; to turn that \
-                 off, remove requests_max = \"auto\""
+                "group {name} holds back a client or URL that may be a flood; to turn that off, \
+                 remove requests_max = \"auto\""
             ),
             (Some(name), true, false) => {
                 tracing::info!("group {name} no longer holds back a flood")

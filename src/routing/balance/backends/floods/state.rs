@@ -12,6 +12,7 @@ use super::counts::{CHANCE, CURRENT, Demand, RECENT, merge_quiet};
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
+use super::isolation::{IsolatedLoad, Isolation};
 use super::suspects::{self, FloodKind, Suspect, cost_factor, is_slower, is_surging_client};
 use super::url_times::{KnownClass, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
@@ -40,6 +41,7 @@ pub(super) struct FloodState {
     flows: CountedFlows,
     urls: BTreeMap<UrlId, UrlTimes>,
     caps: BTreeMap<FloodSource, FloodCap>,
+    isolation: Isolation,
     /// The times of the latest event, step, review and request.
     now_micros: u64,
     stepped_micros: u64,
@@ -48,16 +50,22 @@ pub(super) struct FloodState {
     /// Until when the backends may still work on abandoned requests of a flood.
     backlog_end_micros: u64,
     peer_alert_end_micros: u64,
-    /// For how long it has observed the group, requests have been late, clients have been lost, and
-    /// the smallest caps have not helped.
+    /// For how long it has observed the group.
     age: f32,
+    /// The time for which it has seen the group without trouble.
+    calm_total: f32,
+    trouble: Trouble,
+}
+
+#[derive(Default)]
+struct Trouble {
+    /// True at the first sign of late or lost requests.
+    is_present: bool,
+    /// For how long requests have been late, clients have been lost, and the smallest caps have not
+    /// helped.
     late_for: f32,
     losing_for: f32,
     in_vain_for: f32,
-    /// The time for which it has seen the group without trouble.
-    calm_total: f32,
-    /// True at the first sign of late or lost requests.
-    has_trouble: bool,
 }
 
 /// A request that is being counted.
@@ -70,6 +78,8 @@ pub(super) struct ObservedRequest {
     /// When its client has left, unless it has had a response since.
     left_micros: Option<u64>,
     is_judged: bool,
+    /// True if it was sent during an isolation, and so is no part of the backlog before it.
+    is_probe: bool,
 }
 
 /// What the next process needs to continue: the usual traffic, and the caps in thousandths.
@@ -90,7 +100,7 @@ struct HandedCap {
 impl FloodState {
     /// Reports whether this node needs exact counts, and those of the other nodes.
     pub(super) fn is_alert(&self) -> bool {
-        self.has_trouble || self.has_floods()
+        self.trouble.is_present || self.has_floods() || self.is_lifting()
     }
 
     /// Returns the number of floods whose requests have lately waited.
@@ -100,7 +110,10 @@ impl FloodState {
 
     /// Returns the caps that are in force, each with its counter in the queue.
     pub(super) fn caps(&self) -> impl Iterator<Item = (KeyIndex, &FloodCap)> {
-        let enforced = self.caps.iter().filter(|(_, cap)| cap.is_enforced());
+        let enforced = self
+            .caps
+            .iter()
+            .filter(|(_, cap)| cap.is_enforced() || cap.is_lifting());
         enforced.filter_map(|(source, cap)| Some((counter(&self.urls, *source)?, cap)))
     }
 
@@ -120,6 +133,7 @@ impl FloodState {
     pub(super) fn turn_off(&mut self) {
         self.caps.clear();
         self.urls.clear();
+        self.isolation = Isolation::default();
     }
 
     pub(super) fn must_report(&self) -> bool {
@@ -132,7 +146,9 @@ impl FloodState {
             report.is_flood = self
                 .caps
                 .get(&FloodSource::from_report(report))
-                .is_some_and(FloodCap::is_in_use);
+                .is_some_and(|cap| {
+                    cap.is_in_use() && !(cap.is_isolated() && self.isolation.is_active())
+                });
         }
         reports
     }
@@ -211,6 +227,7 @@ impl FloodState {
             sent_micros: None,
             left_micros: None,
             is_judged: false,
+            is_probe: false,
         }
     }
 
@@ -219,6 +236,7 @@ impl FloodState {
             return;
         }
         request.sent_micros = Some(self.now_micros);
+        request.is_probe = self.isolation.is_active();
         let elapsed = self.seconds_since(self.reviewed_micros);
         let flow = self.flows.flow_mut(request.flow);
         flow.waiting -= request.weight;
@@ -270,7 +288,9 @@ impl FloodState {
         let awaited = request
             .left_micros
             .map_or(0.0, |left| self.seconds_since(left));
-        if awaited + 1.0 > AbandonedWork::HELD_MAX.as_secs_f32() && self.is_capped(request.flow.id)
+        if awaited + 1.0 > AbandonedWork::HELD_MAX.as_secs_f32()
+            && self.is_capped(request.flow.id)
+            && !request.is_probe
         {
             self.backlog_end_micros = self.now_micros + BACKLOG_MICROS;
         }
@@ -318,7 +338,7 @@ impl FloodState {
             self.review(self.seconds_since(self.reviewed_micros));
             self.reviewed_micros = self.now_micros;
         }
-        is_due || self.has_floods()
+        is_due || self.has_floods() || self.is_lifting()
     }
 
     fn judge(&mut self, request: &mut ObservedRequest, is_late: bool) {
@@ -339,8 +359,10 @@ impl FloodState {
         self.age += seconds;
         self.caps.retain(|_, cap| !cap.is_forgotten());
         // Delays that no flood explains become usual in the end, and sooner just after a start.
-        let is_usual = !self.has_floods()
-            && (self.late_for == 0.0 || self.late_for > USUAL_MEMORY.min(0.4 * self.age));
+        // Those under the adaptive limit come from a queue.
+        let has_lasted = self.trouble.late_for > USUAL_MEMORY.min(0.4 * self.age)
+            && !self.urls.values().any(UrlTimes::is_limited);
+        let is_usual = !self.has_floods() && (self.trouble.late_for == 0.0 || has_lasted);
         let has_seen_calm = self.has_seen_calm();
         self.flows.review(seconds, is_usual, |url| {
             self.urls.get(&url)?.usual_bound(has_seen_calm)
@@ -350,13 +372,14 @@ impl FloodState {
             self.calm_total = 0.0;
         }
         self.look_for_trouble(seconds);
-        if self.has_trouble && !self.urls.is_empty() {
+        if self.trouble.is_present && !self.urls.is_empty() {
             self.find_floods();
         }
         self.narrow_caps();
         self.look_for_slowdown(seconds);
         let others = self.others(|flow| flow.recent);
         self.review_caps(seconds, &others);
+        self.review_isolation(seconds);
         if self.has_floods() && self.harm() == HarmLevel::None {
             self.flows.follow_rates(&others, seconds, |id| {
                 id.sources().any(|source| self.caps.contains_key(&source))
@@ -371,12 +394,12 @@ impl FloodState {
     fn look_for_trouble(&mut self, seconds: f32) {
         let urls = by_url(self.flows.iter().map(|(id, flow)| (id, flow.recent)));
         let urls = merge_quiet(urls.into_values());
-        self.has_trouble = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
+        self.trouble.is_present = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
         let is_late = urls
             .iter()
             .any(|url| url.has_settled() && url.is_troubled(CHANCE));
-        self.late_for = if is_late {
-            self.late_for + seconds
+        self.trouble.late_for = if is_late {
+            self.trouble.late_for + seconds
         } else {
             0.0
         };
@@ -384,11 +407,12 @@ impl FloodState {
             self.calm_total += seconds;
         }
         // A quiet site loses no client for a moment now and then.
-        self.losing_for = if self.has_trouble && self.harm() == HarmLevel::Losses {
-            self.losing_for + seconds
-        } else {
-            (self.losing_for - 4.0 * seconds).clamp(0.0, RECENT)
-        };
+        self.trouble.losing_for =
+            if self.trouble.is_present && self.harm() == HarmLevel::Losses && !self.is_lifting() {
+                self.trouble.losing_for + seconds
+            } else {
+                (self.trouble.losing_for - 4.0 * seconds).clamp(0.0, RECENT)
+            };
     }
 
     fn find_floods(&mut self) {
@@ -408,11 +432,20 @@ impl FloodState {
             } else {
                 RECENT
             };
-            let Some(flood) = suspects::find(&flows, capped_time, self.losing_for > time_min)
-            else {
+            let flood = suspects::find(&flows, capped_time, self.trouble.losing_for > time_min);
+            // A URL that has not changed may be the victim.
+            let is_doubtful = flood.is_none_or(|flood| {
+                flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))
+            });
+            let may_isolate =
+                self.trouble.losing_for > RECENT && self.has_seen_calm() && !self.is_lifting();
+            if self.isolation.is_active() || is_doubtful && may_isolate {
+                self.isolate(&flows);
+            }
+            let Some(flood) = flood.filter(|_| !self.isolation.is_active()) else {
                 return;
             };
-            self.losing_for = self.losing_for.min(RECENT);
+            self.trouble.losing_for = self.trouble.losing_for.min(RECENT);
             self.flows.discard_pending();
             self.add_cap(flood.source, self.first_cap(flood));
         }
@@ -468,17 +501,55 @@ impl FloodState {
         }
     }
 
+    fn isolate(&mut self, flows: &[(CountedFlowId, Demand)]) {
+        for source in self.isolation.select(flows) {
+            let least = CAP_MIN * self.flows.local_share();
+            self.flows.discard_pending();
+            self.add_cap(source, FloodCap::new(FloodKind::Isolated, least, 0.0));
+        }
+    }
+
+    /// Ends an isolation once a source is cleared, or once it has not helped.
+    fn review_isolation(&mut self, seconds: f32) {
+        self.isolation.advance(seconds, self.is_alert());
+        let is_cleared = |cap: &FloodCap| cap.is_isolated() && !cap.is_enforced();
+        if self.isolation.is_active() {
+            if self.caps.values().any(is_cleared) || self.isolated().next().is_none() {
+                self.isolation.succeed();
+            } else if self.isolation.fail_if_drained(&self.isolated_load()) {
+                self.caps.retain(|_, cap| !cap.is_isolated());
+            }
+            self.trouble.losing_for = 0.0;
+        }
+        self.caps
+            .retain(|_, cap| !is_cleared(cap) || cap.is_lifting());
+    }
+
+    fn isolated_load(&self) -> IsolatedLoad {
+        let flows = self
+            .flows
+            .iter()
+            .filter(|(id, _)| self.isolated().any(|(source, _)| id.is_from(*source)));
+        let size: f32 = self.isolated().map(|(_, cap)| cap.size()).sum();
+        IsolatedLoad {
+            recent: flows.clone().map(|(_, flow)| flow.recent).sum(),
+            current: flows.map(|(_, flow)| flow.current).sum(),
+            size: size / self.flows.local_share(),
+            has_backlog: self.now_micros < self.backlog_end_micros,
+        }
+    }
+
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
     fn look_for_slowdown(&mut self, seconds: f32) {
         if !self.have_floods_left() {
-            self.in_vain_for = 0.0;
+            self.trouble.in_vain_for = 0.0;
             return self.urls.values_mut().for_each(UrlTimes::drop_suspicion);
         }
-        self.in_vain_for += seconds;
-        if self.in_vain_for < RECENT || self.harm() == HarmLevel::None {
+        self.trouble.in_vain_for += seconds;
+        if self.trouble.in_vain_for < RECENT || self.harm() == HarmLevel::None {
             return;
         }
-        self.in_vain_for = 0.0;
+        self.trouble.in_vain_for = 0.0;
         let current = self.others(|flow| flow.current);
         let mut load = 0.0;
         for (url, recent) in self.others(|flow| flow.recent) {
@@ -512,6 +583,7 @@ impl FloodState {
             flows.map(|(_, flow)| flow.current.actual.busy).sum()
         };
         self.held_back() > 0
+            && !self.isolation.is_active()
             && self
                 .caps
                 .values()
@@ -554,6 +626,11 @@ impl FloodState {
                     .max(recent.growth() / quickest.map_or(1.0, Demand::certain_growth).max(1.0)),
                 cost: quickest.map_or(1.0, |others| cost_factor(recent, others)),
                 is_slower: is_slower(recent),
+                is_cleared: self.isolation.clears(
+                    current.actual,
+                    recent.usual,
+                    self.isolated().count() == 1,
+                ),
                 usual_load: recent.usual.busy / RECENT * share,
                 load: current.actual.busy / CURRENT,
                 request_time: latest.busy / latest.ended.max(f32::EPSILON),
@@ -567,6 +644,10 @@ impl FloodState {
 
     /// Returns the worst harm to any URL class that floods may be to blame for.
     fn harm(&self) -> HarmLevel {
+        // The victims have caps too.
+        if self.isolation.is_active() {
+            return HarmLevel::Losses;
+        }
         let recent = self.others(|flow| flow.recent);
         let mut worst = HarmLevel::None;
         let mut quiet = (Demand::default(), Demand::default());
@@ -607,6 +688,16 @@ impl FloodState {
     /// If not, it may have begun in the middle of an incident. Some groups are never calm.
     fn has_seen_calm(&self) -> bool {
         self.calm_total >= 2.0 * RECENT || self.age > 4.0 * USUAL_MEMORY
+    }
+
+    fn isolated(&self) -> impl Iterator<Item = (&FloodSource, &FloodCap)> {
+        self.caps
+            .iter()
+            .filter(|(_, cap)| cap.is_isolated() && cap.is_enforced())
+    }
+
+    fn is_lifting(&self) -> bool {
+        self.caps.values().any(FloodCap::is_lifting)
     }
 
     fn has_floods(&self) -> bool {

@@ -14,7 +14,7 @@ use super::flows::{CountedFlowId, FloodSource, UrlId, by_url};
 pub(super) const FLOOD_FACTOR: f32 = 2.0;
 
 /// A flood has at least this share of the backend time of its victims, and of any other flood.
-const SHARE_MIN: f32 = 1.0 / 12.0;
+pub(super) const SHARE_MIN: f32 = 1.0 / 12.0;
 
 /// By this factor, one time or load is far above another.
 const FAR_MORE: f32 = 3.0;
@@ -28,6 +28,8 @@ pub(super) enum FloodKind {
     Changed,
     /// It has not changed, but has most of the backend time while the others are starved.
     Dominant,
+    /// It was delayed when an isolation began, and may as well be a victim.
+    Isolated,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -217,10 +219,6 @@ fn is_dominant(source: FloodSource, own: Demand, victims: Demand) -> bool {
     // One that is no longer served either has little to lose, even if it is a proxy.
     let is_unserved = (own.actual.left_share() > 0.8 || own.actual.lost_share() > 0.8)
         && own.usual.left_share() < 0.5;
-    let is_suspect = match source {
-        FloodSource::Client(_) => true,
-        FloodSource::Url(_) => own.usual.mean_time() > FAR_MORE * victims.usual.mean_time() + 1.0,
-    };
-    let is_futile = is_unserved && is_suspect && share > 0.2;
+    let is_futile = is_unserved && matches!(source, FloodSource::Client(_)) && share > 0.2;
     victims.actual.lost_share() > 0.5 && (is_heavy && is_delayed || is_futile)
 }

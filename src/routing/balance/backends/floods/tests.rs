@@ -77,6 +77,7 @@ impl ObservingNode {
                     usual: Some(Duration::from_micros(TICK_MICROS)),
                     is_prompt: true,
                     is_mostly_left: false,
+                    is_limited: false,
                     rate: stream.usual_rate,
                 };
                 let mut request = self.state.arrive(id, known, 1);
