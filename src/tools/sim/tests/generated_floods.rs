@@ -236,6 +236,33 @@ fn isolation_ends_if_the_backends_have_become_slower() {
     assert!(result.kinds[1].availability() > 0.99);
 }
 
+/// The address of the CDN counted as a flood, and the nodes kept each other's caps for good.
+#[test]
+#[ignore = "takes a while"]
+fn cdn_is_served_again_after_an_outage() {
+    let mut kinds = String::new();
+    for url in 0..20 {
+        _ = writeln!(
+            kinds,
+            "{{ name = 'direct {url}', url = {url}, rate = 0.1 }},"
+        );
+        _ = writeln!(
+            kinds,
+            "{{ name = 'cdn {url}', url = {url}, rate = 0.9, proxied = true }},"
+        );
+    }
+    let scenario = load(&format!(
+        "warmup = '180s'\nduration = '30s'\nnodes.count = 3\n{}\n\
+         backends = [{{ count = 4, capacity = 2, discipline = 'queue', cancels = true }}]\n\
+         traffic = {{ rate = 0.1, patience = '2s', kind = [\n{kinds}] }}\n\
+         failure = [{{ kind = 'hang', share = 1.0, at = '120s', lasts = '30s' }}]\n\
+         group.requests_max = 'auto'",
+        work(0.2, 0.3),
+    ));
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    assert!(served > 0.99, "{served}");
+}
+
 /// Such a backend acknowledges a flood while it still works on it. Its delay became the base time,
 /// and the cap of the flood rose to hundreds.
 #[test]

@@ -21,8 +21,12 @@ const INCREASE: f32 = 0.8;
 /// Near the size that has done harm, it grows this many times as slowly.
 const CAUTION: f32 = 12.0;
 
-/// The longest round of a cap that is shrinking, or has not helped.
+/// The longest round of a cap that is shrinking or has not helped, and of any other.
 const SHORT_ROUND: f32 = 5.0;
+const ROUND_MAX: f32 = 30.0;
+
+/// The base time of a flood rises by at most this share in a second.
+const BASE_DRIFT: f32 = 0.02;
 
 /// An isolated source gets the slots for its usual requests if each took at most this long, because
 /// the rest may be long polls. While it is stopped, at least this share of those is left.
@@ -48,11 +52,15 @@ pub(super) enum HarmLevel {
 pub(super) struct CapReview {
     pub(super) seconds: f32,
     pub(super) harm: HarmLevel,
+    /// True if no requests arrive that could show harm, as in a process that is being replaced.
+    pub(super) is_idle: bool,
     /// How many times the expected number of requests it sends, and the same for their time.
     pub(super) growth: f32,
     pub(super) cost: f32,
     /// True if its requests take far longer than usual, for whatever reason.
     pub(super) is_slower: bool,
+    /// True if it has hardly any requests. Those of a new client would still be a large growth.
+    pub(super) has_left: bool,
     /// True if its latest requests show that it is a victim.
     pub(super) is_cleared: bool,
     /// Its usual requests in flight through this node, and its current ones through all nodes.
@@ -83,6 +91,8 @@ pub(super) struct FloodCap {
     debt: f32,
     since_wait: f32,
     since_decrease: f32,
+    /// The least time that its requests have lately taken.
+    base_time: f32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,6 +151,7 @@ impl FloodCap {
             debt: 0.0,
             since_wait: 0.0,
             since_decrease: 0.0,
+            base_time: REQUEST_TIME_MAX,
         }
     }
 
@@ -222,10 +233,7 @@ impl FloodCap {
     }
 
     pub(super) fn review(&mut self, review: CapReview) {
-        // Long polls that have turned into work take their usual time even if they do harm.
-        let is_known =
-            review.usual_time >= POLL_TIME && matches!(self.history, CapHistory::HarmfulAt(_));
-        if self.is_lifting() || self.is_isolated() && review.is_cleared && !is_known {
+        if self.is_lifting() || self.is_isolated() && review.is_cleared {
             return self.lift(review);
         }
         let was_stopped = self.state == CapState::Stopped;
@@ -241,6 +249,9 @@ impl FloodCap {
         }
         self.floor = review.usual_load * self.usual_share(review);
         let request_time = review.request_time.min(REQUEST_TIME_MAX);
+        self.base_time = request_time
+            .min(self.base_time * (1.0 + BASE_DRIFT * review.seconds))
+            .max(0.01);
         if was_stopped && !self.is_isolated() {
             // Otherwise all nodes would resume at the same moment.
             self.debt = review.random * request_time;
@@ -287,14 +298,21 @@ impl FloodCap {
         // A backlog hides the cost of a request.
         let may_be_costly = review.is_slower
             && (review.harm > HarmLevel::None || self.since_decrease < 3.0 * IN_USE);
+        // These would look harmless: a flood that has just been stopped, one that has not changed,
+        // and long polls that have turned into work.
+        let is_opaque = self.since_decrease < 2.0 * IN_USE
+            || self.kind == FloodKind::Dominant
+            || review.usual_time >= POLL_TIME;
+        // On a quiet node, few requests wait.
+        let is_unclear = self.is_isolated()
+            && (review.harm == HarmLevel::Losses || self.since_wait < 3.0 * IN_USE);
         let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
             || may_be_costly
-            || (self.kind == FloodKind::Dominant || review.usual_time >= POLL_TIME) && self.is_in_use()
-            // On a quiet node, few of its requests wait.
-            || self.is_isolated() && (review.harm == HarmLevel::Losses || self.since_wait < 3.0 * IN_USE);
+            || is_unclear
+            || self.is_in_use() && (is_opaque || review.is_idle);
         let is_flood =
             review.growth * review.cost > FLOOD_FACTOR || self.is_enforced() && is_unusual;
-        if !is_flood {
+        if !is_flood || review.has_left && !self.is_isolated() {
             CapState::Dormant
         } else if review.harm == HarmLevel::Losses {
             CapState::Stopped
@@ -304,19 +322,27 @@ impl FloodCap {
     }
 
     fn increase(&mut self, review: CapReview, round: f32) {
-        if self.since_wait >= round {
+        if self.since_wait >= round || review.is_idle {
             return;
         }
         let time = match self.history {
+            CapHistory::InVain if review.cost < FLOOD_FACTOR => round.min(SHORT_ROUND),
+            // Its own requests show a queue long before enough others are late.
+            _ if review.request_time.min(REQUEST_TIME_MAX) > self.base_time / DECREASE => {
+                round * CAUTION
+            }
+            // It behaves as usual, so the harm may have had another cause.
+            CapHistory::HarmfulAt(_) if self.kind != FloodKind::Changed && !review.is_slower => {
+                2.0 * round
+            }
             // As in CUBIC (RFC 9438), it grows quickly again once it is far above that size.
             CapHistory::HarmfulAt(size) if self.extra > 0.4 * size => {
                 round * (CAUTION * (size / self.extra).powi(2)).clamp(1.0, CAUTION)
             }
-            CapHistory::HarmfulAt(_) | CapHistory::Untried => round,
-            CapHistory::InVain => round.min(SHORT_ROUND),
+            CapHistory::HarmfulAt(_) | CapHistory::Untried | CapHistory::InVain => round,
         };
         self.extra += (self.extra + self.trust * review.usual_load / 4.0)
-            * (INCREASE * review.seconds / time).min(1.0);
+            * (INCREASE * review.seconds / time.min(ROUND_MAX)).min(1.0);
         self.has_grown = true;
     }
 

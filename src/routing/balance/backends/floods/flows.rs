@@ -88,6 +88,13 @@ pub(super) struct CountedFlow {
 }
 
 impl FloodSource {
+    pub(super) fn client(self) -> Option<u16> {
+        match self {
+            FloodSource::Client(client) => Some(client),
+            FloodSource::Url(_) => None,
+        }
+    }
+
     /// Returns the client of a report, or else its URL class.
     pub(super) fn from_report(report: &DemandReport) -> FloodSource {
         report
@@ -107,6 +114,10 @@ impl CountedFlowId {
 
     pub(super) fn is_from(self, source: FloodSource) -> bool {
         self.sources().any(|own| own == source)
+    }
+
+    fn is_among(self, clients: &[u16]) -> bool {
+        self.client.is_some_and(|client| clients.contains(&client))
     }
 
     fn shared(self) -> CountedFlowId {
@@ -192,6 +203,7 @@ impl CountedFlows {
         &mut self,
         seconds: f32,
         is_usual: bool,
+        capped: &[u16],
         bounds: impl Fn(UrlId) -> Option<UsualBound>,
     ) {
         let recent_kept = (-seconds / RECENT).exp();
@@ -225,7 +237,9 @@ impl CountedFlows {
             self.usual_seconds = 0.0;
         }
         self.reviews += 1;
-        for id in self.heaviest_clients().into_iter().skip(CLIENT_FLOWS_MAX) {
+        let mut clients = self.heaviest_clients();
+        clients.sort_by_key(|id| !id.is_among(capped));
+        for id in clients.into_iter().skip(CLIENT_FLOWS_MAX) {
             if let Some(flow) = self.flows.remove(&id) {
                 self.flows.entry(id.shared()).or_default().merge(&flow);
             }
@@ -269,16 +283,21 @@ impl CountedFlows {
 
     /// Returns the requests that the other nodes do not know yet. Those of small URL classes may
     /// have to add up first.
-    pub(super) fn take_reports(&mut self) -> Vec<DemandReport> {
-        let mut clients = self.heaviest_clients();
-        clients.truncate(DEMAND_REPORTS_MAX / 2);
-        let reported_id = |id: CountedFlowId| {
-            if clients.contains(&id) {
-                id
-            } else {
-                id.shared()
+    ///
+    /// The requests of a `capped` client all count for its heaviest flow. Among those of other
+    /// clients, the ones that are lost to its cap would look like harm, and keep the cap for good.
+    pub(super) fn take_reports(&mut self, capped: &[u16]) -> Vec<DemandReport> {
+        let clients = self.heaviest_clients();
+        let mut reported = BTreeMap::new();
+        for (rank, &id) in clients.iter().enumerate() {
+            if id.is_among(capped) {
+                let heaviest = clients.iter().find(|other| other.client == id.client);
+                reported.insert(id, *heaviest.unwrap_or(&id));
+            } else if rank < DEMAND_REPORTS_MAX / 2 {
+                reported.insert(id, id);
             }
-        };
+        }
+        let reported_id = |id: CountedFlowId| reported.get(&id).copied().unwrap_or(id.shared());
         let mut sums = BTreeMap::<CountedFlowId, Demand>::new();
         for (id, flow) in self.iter() {
             *sums.entry(reported_id(id)).or_default() += flow.unreported;

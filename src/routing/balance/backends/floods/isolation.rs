@@ -7,16 +7,22 @@
 
 use std::collections::BTreeMap;
 
-use super::counts::{CHANCE, CURRENT, Demand, POLL_TIME, RECENT, RequestCounts};
+use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::suspects::{FLOOD_FACTOR, SHARE_MIN, is_slower};
-use super::url_times::SAME_SLOWDOWN;
+use super::url_times::{SAME_SLOWDOWN, STEADY};
 
 /// It begins once this share of the clients is lost, so that it costs little in a slowdown.
 const LOST_SHARE_MIN: f32 = 0.6;
 
+/// A queue delays nearly all requests, unlike customers that hang and retry.
+const LATE_SHARE_MIN: f32 = 0.85;
+
 /// With this many times the usual requests, a crowd explains the delay.
 const CROWD_GROWTH: f32 = 1.3;
+
+/// A difference in time below this shows nothing.
+const NOISE: f32 = 0.05;
 
 #[derive(Default)]
 pub(super) struct Isolation {
@@ -31,29 +37,15 @@ pub(super) struct Isolation {
 enum IsolationPhase {
     #[default]
     Off,
-    /// The backends still have requests from before the caps.
-    Draining,
-    Testing,
+    /// Requests took this long when it began.
+    Active(f32),
     /// Requests have taken this long without a queue.
     Failed(f32),
 }
 
-/// The sources that have not been cleared.
-pub(super) struct IsolatedLoad {
-    pub(super) recent: Demand,
-    pub(super) current: Demand,
-    /// The sum of their caps on all nodes.
-    pub(super) size: f32,
-    /// True if the backends may still work on requests that weir has stopped waiting for.
-    pub(super) has_backlog: bool,
-}
-
 impl Isolation {
     pub(super) fn is_active(&self) -> bool {
-        matches!(
-            self.phase,
-            IsolationPhase::Draining | IsolationPhase::Testing
-        )
+        matches!(self.phase, IsolationPhase::Active(_))
     }
 
     pub(super) fn advance(&mut self, seconds: f32, is_alert: bool) {
@@ -68,11 +60,12 @@ impl Isolation {
     pub(super) fn select(&mut self, flows: &[(CountedFlowId, Demand)]) -> Vec<FloodSource> {
         let sources = delayed_sources(flows);
         if !self.is_active() {
-            if !self.is_due(sources.values().copied().sum()) || !crowds_out(&sources, flows) {
+            let delayed: Demand = sources.values().copied().sum();
+            if !self.is_due(delayed) || !crowds_out(&sources, flows) {
                 return Vec::new();
             }
             self.count += 1;
-            self.enter(IsolationPhase::Draining);
+            self.enter(IsolationPhase::Active(delayed.actual.mean_time()));
         }
         sources.into_keys().collect()
     }
@@ -92,7 +85,15 @@ impl Isolation {
             && (usual.left_share() > 0.5
                 || is_last && self.count > 1
                 || FLOOD_FACTOR * time < usual_time);
-        !may_be_work && current.responses > 0.8 && time < FLOOD_FACTOR * usual_time + 0.05
+        // After an upgrade, its usual responses may count as cache hits.
+        let is_instant = current.ended > 2.0 * CHANCE && time < NOISE;
+        !may_be_work
+            && (is_instant || current.responses > 0.8 && time < FLOOD_FACTOR * usual_time + NOISE)
+    }
+
+    /// Continues the isolation of a previous process.
+    pub(super) fn resume(&mut self) {
+        self.enter(IsolationPhase::Active(0.0));
     }
 
     /// Records that a source was cleared, which proves the queue.
@@ -100,17 +101,23 @@ impl Isolation {
         self.enter(IsolationPhase::Off);
     }
 
-    /// Ends it, and returns true, if all sources have stayed slow since the backends have drained.
-    pub(super) fn fail_if_drained(&mut self, load: &IsolatedLoad) -> bool {
-        let time = load.recent.actual.mean_time();
-        if matches!(self.phase, IsolationPhase::Draining) {
-            // Requests from before the caps would have taken longer than it has lasted.
-            if load.current.actual.busy / CURRENT < 2.0 * load.size + CHANCE
-                || self.lasted > SAME_SLOWDOWN.end * time
-            {
-                self.enter(IsolationPhase::Testing);
-            }
-        } else if !load.has_backlog && self.lasted > RECENT + 2.0 * load.recent.usual.mean_time() {
+    /// Ends it, and returns true, if the requests of its sources stay slow without a backlog. One that
+    /// weir no longer sees counts until the delay has shrunk.
+    pub(super) fn fail_if_drained(
+        &mut self,
+        recent: Demand,
+        current: Demand,
+        may_have_backlog: bool,
+    ) -> bool {
+        let time = recent.actual.mean_time();
+        let has_shrunk = matches!(self.phase, IsolationPhase::Active(first) if time < SAME_SLOWDOWN.start * first);
+        let is_shrinking = current.actual.response_time
+            < STEADY.start * recent.actual.response_time / recent.actual.responses
+                * current.actual.responses;
+        // Requests that wait behind a backlog take longer than the isolation has lasted.
+        let is_over =
+            self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();
+        if is_over && !is_shrinking && (has_shrunk || !may_have_backlog) {
             self.enter(IsolationPhase::Failed(time));
         }
         !self.is_active()
@@ -133,18 +140,24 @@ impl Isolation {
     }
 }
 
-/// Reports whether most clients are lost, apart from those of any one of the delayed `sources`.
+/// Reports whether most clients are lost, apart from those of any one of the delayed `sources`. A
+/// single client is no victim, or it could get others capped by leaving.
 fn crowds_out(sources: &BTreeMap<FloodSource, Demand>, flows: &[(CountedFlowId, Demand)]) -> bool {
     let urls = by_url(flows.iter().copied()).into_values();
     let healthy: Demand = urls.filter(|url| url.is_healthy_page()).sum();
     sources.keys().any(|suspect| {
-        let others = sources.iter().filter(|(source, _)| *source != suspect);
+        let others = sources
+            .iter()
+            .filter(|(source, _)| *source != suspect && matches!(source, FloodSource::Url(_)));
         let others: Demand = others.map(|(_, own)| *own).chain([healthy]).sum();
-        others.loses_clients() && others.actual.lost_share() > LOST_SHARE_MIN
+        others.loses_clients()
+            && others.actual.lost_share() > LOST_SHARE_MIN
+            && others.actual.late_share() > LATE_SHARE_MIN
     })
 }
 
-/// Returns the busy clients of the delayed URL classes, and the rest of those classes.
+/// Returns the busy clients of the delayed URL classes, and the rest of those classes. A client of
+/// several classes may be a proxy, so it counts for each of them.
 fn delayed_sources(flows: &[(CountedFlowId, Demand)]) -> BTreeMap<FloodSource, Demand> {
     let mut urls = by_url(flows.iter().copied());
     urls.retain(|_, url| url.has_settled() && is_delayed(*url));
@@ -156,13 +169,16 @@ fn delayed_sources(flows: &[(CountedFlowId, Demand)]) -> BTreeMap<FloodSource, D
             *clients.entry(client).or_default() += *demand;
         }
     }
-    clients.retain(|_, own| {
+    let is_busy = |own: &Demand| {
         own.usual.arrived > CHANCE.max(SHARE_MIN * all.usual.arrived)
             && own.actual.busy > SHARE_MIN * all.actual.busy
-    });
+    };
     let mut sources = BTreeMap::<FloodSource, Demand>::new();
     for (id, demand) in flows {
-        let client = id.client.filter(|client| clients.contains_key(client));
+        let is_own = |client: &u16| {
+            is_busy(demand) && demand.usual.arrived > 0.8 * clients[client].usual.arrived
+        };
+        let client = id.client.filter(is_own);
         let source = client.map_or(FloodSource::Url(id.url), FloodSource::Client);
         *sources.entry(source).or_default() += *demand;
     }

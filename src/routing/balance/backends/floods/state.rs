@@ -12,8 +12,10 @@ use super::counts::{CHANCE, CURRENT, Demand, RECENT, merge_quiet};
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
-use super::isolation::{IsolatedLoad, Isolation};
-use super::suspects::{self, FloodKind, Suspect, cost_factor, is_slower, is_surging_client};
+use super::isolation::Isolation;
+use super::suspects::{
+    self, FloodKind, SHARE_MIN, Suspect, cost_factor, is_slower, is_surging_client,
+};
 use super::url_times::{KnownClass, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::UrlClass;
@@ -141,7 +143,7 @@ impl FloodState {
     }
 
     pub(super) fn take_reports(&mut self) -> Vec<DemandReport> {
-        let mut reports = self.flows.take_reports();
+        let mut reports = self.flows.take_reports(&self.capped_clients());
         for report in &mut reports {
             report.is_flood = self
                 .caps
@@ -198,6 +200,10 @@ impl FloodState {
                 cap.source,
                 FloodCap::new(cap.kind, cap.least as f32 / 1e3, size),
             );
+        }
+        // Once an isolation has succeeded, hardly any cap but that of the flood is left.
+        if self.isolated().count() > 1 {
+            self.isolation.resume();
         }
     }
 
@@ -364,7 +370,8 @@ impl FloodState {
             && !self.urls.values().any(UrlTimes::is_limited);
         let is_usual = !self.has_floods() && (self.trouble.late_for == 0.0 || has_lasted);
         let has_seen_calm = self.has_seen_calm();
-        self.flows.review(seconds, is_usual, |url| {
+        let capped = self.capped_clients();
+        self.flows.review(seconds, is_usual, &capped, |url| {
             self.urls.get(&url)?.usual_bound(has_seen_calm)
         });
         if self.flows.is_idle() {
@@ -433,13 +440,18 @@ impl FloodState {
                 RECENT
             };
             let flood = suspects::find(&flows, capped_time, self.trouble.losing_for > time_min);
+            // With a hash, a backlog delays some requests far more than others.
+            let flood = flood.filter(|flood| flood.has_grown || !self.has_backlog());
             // A URL that has not changed may be the victim.
             let is_doubtful = flood.is_none_or(|flood| {
                 flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))
             });
             let may_isolate =
                 self.trouble.losing_for > RECENT && self.has_seen_calm() && !self.is_lifting();
-            if self.isolation.is_active() || is_doubtful && may_isolate {
+            let others_time: f32 = flows.iter().map(|(_, flow)| flow.actual.busy).sum();
+            let is_explained = self.trouble.losing_for < time_min
+                && (self.has_backlog() || capped_time > SHARE_MIN * others_time);
+            if self.isolation.is_active() || is_doubtful && may_isolate && !is_explained {
                 self.isolate(&flows);
             }
             let Some(flood) = flood.filter(|_| !self.isolation.is_active()) else {
@@ -516,7 +528,11 @@ impl FloodState {
         if self.isolation.is_active() {
             if self.caps.values().any(is_cleared) || self.isolated().next().is_none() {
                 self.isolation.succeed();
-            } else if self.isolation.fail_if_drained(&self.isolated_load()) {
+            } else if self.isolation.fail_if_drained(
+                self.isolated_demand(|flow| flow.recent),
+                self.isolated_demand(|flow| flow.current),
+                self.has_backlog(),
+            ) {
                 self.caps.retain(|_, cap| !cap.is_isolated());
             }
             self.trouble.losing_for = 0.0;
@@ -525,18 +541,12 @@ impl FloodState {
             .retain(|_, cap| !is_cleared(cap) || cap.is_lifting());
     }
 
-    fn isolated_load(&self) -> IsolatedLoad {
+    fn isolated_demand(&self, period: fn(&CountedFlow) -> Demand) -> Demand {
         let flows = self
             .flows
             .iter()
             .filter(|(id, _)| self.isolated().any(|(source, _)| id.is_from(*source)));
-        let size: f32 = self.isolated().map(|(_, cap)| cap.size()).sum();
-        IsolatedLoad {
-            recent: flows.clone().map(|(_, flow)| flow.recent).sum(),
-            current: flows.map(|(_, flow)| flow.current).sum(),
-            size: size / self.flows.local_share(),
-            has_backlog: self.now_micros < self.backlog_end_micros,
-        }
+        flows.map(|(_, flow)| period(flow)).sum()
     }
 
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
@@ -589,8 +599,8 @@ impl FloodState {
                 .values()
                 .filter(|cap| cap.is_in_use())
                 .all(FloodCap::is_at_minimum)
-            && self.now_micros >= self.backlog_end_micros
-            && busy(true) <= busy(false)
+            && !self.has_backlog()
+            && 4.0 * busy(true) <= busy(false)
     }
 
     fn review_caps(&mut self, seconds: f32, others: &BTreeMap<UrlId, Demand>) {
@@ -622,10 +632,12 @@ impl FloodState {
             cap.review(CapReview {
                 seconds,
                 harm,
+                is_idle: self.seconds_since(self.arrived_micros) > CURRENT,
                 growth: backlog
                     .max(recent.growth() / quickest.map_or(1.0, Demand::certain_growth).max(1.0)),
                 cost: quickest.map_or(1.0, |others| cost_factor(recent, others)),
                 is_slower: is_slower(recent),
+                has_left: recent.actual.present() + waiting as f32 / share < CHANCE,
                 is_cleared: self.isolation.clears(
                     current.actual,
                     recent.usual,
@@ -696,8 +708,17 @@ impl FloodState {
             .filter(|(_, cap)| cap.is_isolated() && cap.is_enforced())
     }
 
+    fn capped_clients(&self) -> Vec<u16> {
+        let capped = self.caps.keys().filter(|source| self.has_cap(**source));
+        capped.filter_map(|source| source.client()).collect()
+    }
+
     fn is_lifting(&self) -> bool {
         self.caps.values().any(FloodCap::is_lifting)
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.now_micros < self.backlog_end_micros
     }
 
     fn has_floods(&self) -> bool {

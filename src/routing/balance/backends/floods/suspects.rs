@@ -37,6 +37,8 @@ pub(super) struct Suspect {
     pub(super) source: FloodSource,
     pub(super) kind: FloodKind,
     pub(super) victims: Demand,
+    /// True if it has clearly more requests than usual.
+    pub(super) has_grown: bool,
     /// The backend time beyond what was to be expected.
     excess: f32,
     usual_requests: f32,
@@ -153,7 +155,7 @@ impl Suspect {
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
-        } else if has_lasted && is_dominant(source, own, victims) {
+        } else if has_lasted && is_dominant(own, victims) {
             FloodKind::Dominant
         } else {
             return None;
@@ -163,6 +165,7 @@ impl Suspect {
             source,
             kind,
             victims,
+            has_grown: growth > FLOOD_FACTOR,
             excess,
             usual_requests: own.usual.arrived,
         })
@@ -210,15 +213,11 @@ fn crowd_growth(urls: impl Iterator<Item = Demand>) -> f32 {
 }
 
 /// A flood counts as usual if it has grown slowly, or was there before the group had the key.
-fn is_dominant(source: FloodSource, own: Demand, victims: Demand) -> bool {
+fn is_dominant(own: Demand, victims: Demand) -> bool {
     let share = own.actual.busy / victims.actual.busy;
     let is_heavy =
         share > 1.0 && own.actual.mean_time() > FLOOD_FACTOR * victims.actual.time_bound();
     // Long polls take no longer in an overload.
     let is_delayed = own.has_settled() && is_slower(own);
-    // One that is no longer served either has little to lose, even if it is a proxy.
-    let is_unserved = (own.actual.left_share() > 0.8 || own.actual.lost_share() > 0.8)
-        && own.usual.left_share() < 0.5;
-    let is_futile = is_unserved && matches!(source, FloodSource::Client(_)) && share > 0.2;
-    victims.actual.lost_share() > 0.5 && (is_heavy && is_delayed || is_futile)
+    victims.actual.lost_share() > 0.5 && is_heavy && is_delayed
 }

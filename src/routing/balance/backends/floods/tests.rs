@@ -38,6 +38,19 @@ const FLOOD: SteadyRequests = SteadyRequests {
     ..LOST_PAGES
 };
 
+impl SteadyRequests {
+    fn known(self) -> KnownClass {
+        KnownClass {
+            class: u64::from(self.url).into(),
+            usual: Some(Duration::from_micros(TICK_MICROS)),
+            is_prompt: true,
+            is_mostly_left: false,
+            is_limited: false,
+            rate: self.usual_rate,
+        }
+    }
+}
+
 /// A node whose requests ignore their caps.
 #[derive(Default)]
 struct ObservingNode {
@@ -72,15 +85,7 @@ impl ObservingNode {
                     url: stream.url,
                     client: stream.client.or(Some(self.ticks as u16 % 500)),
                 };
-                let known = KnownClass {
-                    class: u64::from(stream.url).into(),
-                    usual: Some(Duration::from_micros(TICK_MICROS)),
-                    is_prompt: true,
-                    is_mostly_left: false,
-                    is_limited: false,
-                    rate: stream.usual_rate,
-                };
-                let mut request = self.state.arrive(id, known, 1);
+                let mut request = self.state.arrive(id, stream.known(), 1);
                 self.state.send(&mut request);
                 self.in_flight
                     .push((self.ticks + stream.upload + stream.took, stream, request));
@@ -148,6 +153,56 @@ fn only_a_new_node_adopts_the_caps_of_another() {
         node.state.add_reports(&reports, true);
         assert_eq!(node.capped(), expected);
     }
+}
+
+/// A process that is being replaced has only the waiting requests of the flood left.
+#[test]
+fn cap_stays_as_it_is_while_no_requests_arrive() {
+    let mut node = ObservingNode::flooded();
+    let id = CountedFlowId {
+        url: 0,
+        client: Some(FLOODER),
+    };
+    let _waiting = [(); 50].map(|()| node.state.arrive(id, FLOOD.known(), 1));
+    for _ in 0..400 {
+        node.ticks += 1;
+        node.state.advance(node.ticks * TICK_MICROS, |_| 100);
+    }
+    let sizes: Vec<_> = node.state.caps().map(|(_, cap)| cap.size()).collect();
+    assert!(matches!(sizes[..], [size] if size < 2.0), "{sizes:?}");
+}
+
+#[test]
+fn next_process_ends_an_isolation_that_does_not_help() {
+    let pages = [PAGES, SteadyRequests { url: 1, ..PAGES }];
+    let lost = [
+        LOST_PAGES,
+        SteadyRequests {
+            url: 1,
+            ..LOST_PAGES
+        },
+    ];
+    let mut node = ObservingNode::default();
+    node.run(60, &pages);
+    node.run(12, &lost);
+    let mut next = ObservingNode::default();
+    next.state.take_over(&node.state.hand_over());
+    next.run(5, &lost);
+    assert_eq!(next.capped().len(), 2);
+    next.run(10, &lost);
+    assert!(next.capped().is_empty());
+}
+
+/// The other nodes took the requests that were lost to its cap for victims, and kept the cap for good.
+#[test]
+fn capped_client_of_many_urls_is_reported_as_one() {
+    let mut node = ObservingNode::flooded();
+    node.state.take_reports();
+    let streams: Vec<_> = (1..20).map(|url| SteadyRequests { url, ..FLOOD }).collect();
+    node.run(2, &streams);
+    let reports = node.state.take_reports();
+    let mut others = reports.iter().filter(|report| report.client.is_none());
+    assert!(others.all(|report| report.url == 0), "{reports:?}");
 }
 
 #[test]

@@ -10,11 +10,8 @@ use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{UrlClass, late_after};
 
 /// A time is steady while it stays within these multiples, for about this many responses.
-const STEADY: Range<f32> = 0.85..1.2;
+pub(super) const STEADY: Range<f32> = 0.85..1.2;
 const STEADY_RESPONSES: f32 = 25.0;
-
-/// On a quiet site, no time is steady. A slowdown is then accepted after this long.
-const SUSPICION_MAX: f32 = 30.0;
 
 /// A slowdown is accepted while the time stays within these.
 pub(super) const SAME_SLOWDOWN: Range<f32> = 0.6..1.5;
@@ -49,9 +46,8 @@ pub(super) struct UrlTimes {
     /// The prompt responses on this node since the last late request, apart from floods.
     prompt_run: f32,
     slowdown: Slowdown,
-    /// The time since `slowdown` has changed, and since a suspicion has begun.
+    /// The time since `slowdown` has changed.
     lasted: f32,
-    suspected_for: f32,
     retest_after: f32,
 }
 
@@ -74,7 +70,6 @@ impl UrlTimes {
             prompt_run: 0.0,
             slowdown: Slowdown::None,
             lasted: 0.0,
-            suspected_for: 0.0,
             retest_after: 0.0,
         }
     }
@@ -164,7 +159,6 @@ impl UrlTimes {
                 (latest.as_secs_f32() - *usual) * (seconds / USUAL_MEMORY.min(age / 4.0)).min(1.0);
         }
         self.lasted += seconds;
-        self.suspected_for += seconds;
         match self.slowdown {
             Slowdown::Accepted(known) => {
                 let is_due =
@@ -184,32 +178,26 @@ impl UrlTimes {
     /// `recent` requests has been steady for twice as long, because a backlog would have shrunk.
     pub(super) fn suspect_slowdown(&mut self, recent: RequestCounts) {
         let time = recent.mean_time();
-        // Few responses can be late by chance, and there is no hurry while nobody is lost.
-        let margin = if recent.lost < CHANCE {
-            RECENT * STEADY_RESPONSES / recent.responses.max(RECENT)
-        } else {
-            0.0
-        };
-        let steady_min = recent
-            .mean_response_time()
-            .map_or(RETEST_AFTER, |time| 2.0 * time + margin);
         self.slowdown = match self.slowdown {
             Slowdown::Accepted(_) => return,
-            Slowdown::None => {
-                self.suspected_for = 0.0;
-                Slowdown::Suspected(time)
-            }
-            Slowdown::Suspected(earlier) => {
-                let is_steady = STEADY.contains(&(time / earlier));
-                if self.suspected_for > SUSPICION_MAX || is_steady && self.lasted > steady_min {
-                    self.retest_after = (2.0 * self.retest_after).max(RETEST_AFTER);
-                    Slowdown::Accepted(recent)
-                } else if is_steady {
-                    return;
+            Slowdown::Suspected(earlier) if STEADY.contains(&(time / earlier)) => {
+                // Few responses can be late by chance, and there is no hurry while nobody is lost.
+                let margin = if recent.lost < CHANCE {
+                    RECENT * STEADY_RESPONSES / recent.responses.max(RECENT)
                 } else {
-                    Slowdown::Suspected(time)
+                    0.0
+                };
+                if self.lasted
+                    <= recent
+                        .mean_response_time()
+                        .map_or(RETEST_AFTER, |time| 2.0 * time + margin)
+                {
+                    return;
                 }
+                self.retest_after = (2.0 * self.retest_after).max(RETEST_AFTER);
+                Slowdown::Accepted(recent)
             }
+            Slowdown::None | Slowdown::Suspected(_) => Slowdown::Suspected(time),
         };
         self.lasted = 0.0;
     }
