@@ -59,7 +59,7 @@ pub(super) struct CapReview {
     pub(super) cost: f32,
     /// True if its requests take far longer than usual, for whatever reason.
     pub(super) is_slower: bool,
-    /// True if it has hardly any requests. Those of a new client would still be a large growth.
+    /// True if it has hardly any requests. It then keeps its cap against a burst, but one may pass.
     pub(super) has_left: bool,
     /// True if its latest requests show that it is a victim.
     pub(super) is_cleared: bool,
@@ -252,7 +252,9 @@ impl FloodCap {
         self.base_time = request_time
             .min(self.base_time * (1.0 + BASE_DRIFT * review.seconds))
             .max(0.01);
-        if was_stopped && !self.is_isolated() {
+        if review.has_left {
+            self.debt = 0.0;
+        } else if was_stopped && !self.is_isolated() {
             // Otherwise all nodes would resume at the same moment.
             self.debt = review.random * request_time;
         }
@@ -312,9 +314,9 @@ impl FloodCap {
             || self.is_in_use() && (is_opaque || review.is_idle);
         let is_flood =
             review.growth * review.cost > FLOOD_FACTOR || self.is_enforced() && is_unusual;
-        if !is_flood || review.has_left && !self.is_isolated() {
+        if !is_flood {
             CapState::Dormant
-        } else if review.harm == HarmLevel::Losses {
+        } else if review.harm == HarmLevel::Losses && (self.is_isolated() || !review.has_left) {
             CapState::Stopped
         } else {
             CapState::Open
@@ -325,12 +327,17 @@ impl FloodCap {
         if self.since_wait >= round || review.is_idle {
             return;
         }
+        // Long polls need hundreds of slots. If they are work, the others show that just as soon.
+        let is_long = review.request_time > 0.8 * REQUEST_TIME_MAX;
+        let round = if is_long {
+            SHORT_ROUND
+        } else {
+            round.min(2.0 * SHORT_ROUND)
+        };
         let time = match self.history {
             CapHistory::InVain if review.cost < FLOOD_FACTOR => round.min(SHORT_ROUND),
             // Its own requests show a queue long before enough others are late.
-            _ if review.request_time.min(REQUEST_TIME_MAX) > self.base_time / DECREASE => {
-                round * CAUTION
-            }
+            _ if !is_long && review.request_time > self.base_time / DECREASE => round * CAUTION,
             // It behaves as usual, so the harm may have had another cause.
             CapHistory::HarmfulAt(_) if self.kind != FloodKind::Changed && !review.is_slower => {
                 2.0 * round
