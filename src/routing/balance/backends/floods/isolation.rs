@@ -1,9 +1,9 @@
 //! Finds a flood that a long queue hides. Times are in seconds.
 //!
 //! A URL or client that turns costly at its usual rate soon takes no longer than its victims. So
-//! while most clients are lost and nothing stands out, every delayed source gets a cap of at most its
-//! usual requests in flight. Once the backends have drained, the victims take their usual time again
-//! and are cleared. If none is, the backends have become slower, and all these caps end.
+//! while most clients are lost and nothing stands out, every delayed source gets a cap of at most
+//! its usual requests in flight. Once the backends have drained, the victims take their usual time
+//! again and are cleared. If none is, the backends have become slower, and all these caps end.
 
 use std::collections::BTreeMap;
 
@@ -55,8 +55,8 @@ impl Isolation {
         }
     }
 
-    /// Begins or widens it, and returns the sources that need a cap. `flows` are the recent requests
-    /// of those that have none.
+    /// Begins or widens it, and returns the sources that need a cap. `flows` are the recent
+    /// requests of those that have none.
     pub(super) fn select(&mut self, flows: &[(CountedFlowId, Demand)]) -> Vec<FloodSource> {
         let sources = delayed_sources(flows);
         if !self.is_active() {
@@ -101,8 +101,8 @@ impl Isolation {
         self.enter(IsolationPhase::Off);
     }
 
-    /// Ends it, and returns true, if the requests of its sources stay slow without a backlog. One that
-    /// weir no longer sees counts until the delay has shrunk.
+    /// Ends it, and returns true, if the requests of its sources stay slow without a backlog. One
+    /// that weir no longer sees counts until the delay has shrunk.
     pub(super) fn fail_if_drained(
         &mut self,
         recent: Demand,
@@ -110,10 +110,13 @@ impl Isolation {
         may_have_backlog: bool,
     ) -> bool {
         let time = recent.actual.mean_time();
-        let has_shrunk = matches!(self.phase, IsolationPhase::Active(first) if time < SAME_SLOWDOWN.start * first);
-        let is_shrinking = current.actual.response_time
-            < STEADY.start * recent.actual.response_time / recent.actual.responses
-                * current.actual.responses;
+        let IsolationPhase::Active(first) = self.phase else {
+            return false;
+        };
+        let has_shrunk = time < SAME_SLOWDOWN.start * first;
+        let response_time = |counts: RequestCounts| counts.response_time / counts.responses;
+        let is_shrinking =
+            response_time(current.actual) < STEADY.start * response_time(recent.actual);
         // Requests that wait behind a backlog take longer than the isolation has lasted.
         let is_over =
             self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();

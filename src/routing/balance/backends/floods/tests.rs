@@ -184,7 +184,7 @@ fn next_process_ends_an_isolation_that_does_not_help() {
     ];
     let mut node = ObservingNode::default();
     node.run(60, &pages);
-    node.run(12, &lost);
+    node.run(19, &lost);
     let mut next = ObservingNode::default();
     next.state.take_over(&node.state.hand_over());
     next.run(5, &lost);
@@ -193,7 +193,7 @@ fn next_process_ends_an_isolation_that_does_not_help() {
     assert!(next.capped().is_empty());
 }
 
-/// The other nodes took the requests that were lost to its cap for victims, and kept the cap for good.
+/// The other nodes took the requests that were lost to its cap for victims, and kept the cap.
 #[test]
 fn capped_client_of_many_urls_is_reported_as_one() {
     let mut node = ObservingNode::flooded();
