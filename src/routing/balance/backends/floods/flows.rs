@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport};
 
 use super::counts::{CHANCE, CURRENT, Demand, RECENT, RequestCounts};
+use crate::backends::judgement::POLL_MILLIS_MIN;
 
 /// Requests become usual after one or two periods, because a flood may go on for many seconds
 /// before it harms anyone. They then count for about the second time. Both are shorter at first.
@@ -277,7 +278,19 @@ impl CountedFlows {
     pub(super) fn forget_usual(&mut self, source: FloodSource) {
         for (_, flow) in self.flows.iter_mut().filter(|(id, _)| id.is_from(source)) {
             flow.usual = RequestCounts::default();
+            flow.recent.usual = RequestCounts::default();
             flow.pending = Default::default();
+        }
+    }
+
+    /// Takes a URL class for new if its requests have piled up for as long as it has been known, as
+    /// when a flood begins just after a start. Long polls do that too, but for longer.
+    pub(super) fn forget_unsettled(&mut self) {
+        for (url, demand) in by_url(self.iter().map(|(id, flow)| (id, flow.recent))) {
+            let is_work = demand.usual.mean_time() * 1e3 < POLL_MILLIS_MIN as f32;
+            if is_work && !demand.has_settled() && demand.actual.lost > CHANCE {
+                self.forget_usual(FloodSource::Url(url));
+            }
         }
     }
 

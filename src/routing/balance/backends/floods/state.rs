@@ -380,6 +380,9 @@ impl FloodState {
         }
         self.look_for_trouble(seconds);
         if self.trouble.is_present && !self.urls.is_empty() {
+            if !has_seen_calm && self.flows.has_outage() {
+                self.flows.forget_unsettled();
+            }
             self.find_floods();
         }
         self.narrow_caps();
