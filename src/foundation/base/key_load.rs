@@ -54,6 +54,16 @@ pub struct DemandReport {
     pub usual: [u32; DEMAND_COUNTS],
 }
 
+/// What the flood control of a node needs from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FloodAlert {
+    None,
+    /// It is losing clients or holding a flood back, and needs their reports.
+    Trouble,
+    /// It has also just begun an isolation, which works only if all nodes take part.
+    Isolation,
+}
+
 impl KeyUsage {
     /// Returns the largest share that it has of any figure of `total`.
     fn largest_share(self, total: KeyUsage) -> f64 {

@@ -1,7 +1,7 @@
 //! Tests the replication of facts over a network that loses and reorders messages.
 
 use proptest::prelude::*;
-use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport};
+use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport, FloodAlert};
 
 use super::message::PAGE_BYTES_MAX;
 use super::*;
@@ -114,7 +114,7 @@ fn measurements_that_the_previous_release_rejects_have_pages_of_their_own() {
     let demand = |key| {
         let reports = vec![DemandReport::default(); DEMAND_REPORTS_MAX / 2];
         Measurement::Demand(DemandMessage {
-            is_alert: true,
+            alert: FloodAlert::Trouble,
             key,
             reports,
         })

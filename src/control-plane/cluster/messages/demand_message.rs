@@ -1,6 +1,6 @@
 //! The message in which a node reports the requests of a group for flood control.
 
-use weir_base::key_load::{DEMAND_COUNTS, DEMAND_REPORTS_MAX, DemandReport};
+use weir_base::key_load::{DEMAND_COUNTS, DEMAND_REPORTS_MAX, DemandReport, FloodAlert};
 
 use crate::FACT_BYTES_MAX;
 use crate::wire::{MalformedValue, WireReader};
@@ -14,8 +14,7 @@ const _: () = assert!(DEMAND_REPORTS_MAX * REPORT_BYTES < FACT_BYTES_MAX);
 pub struct DemandMessage {
     /// Identifies the group.
     pub key: u64,
-    /// True if the node is losing clients or holding a flood back, and needs the same reports.
-    pub is_alert: bool,
+    pub alert: FloodAlert,
     /// Only the first [`DEMAND_REPORTS_MAX`] are sent.
     pub reports: Vec<DemandReport>,
 }
@@ -23,7 +22,11 @@ pub struct DemandMessage {
 impl DemandMessage {
     pub(crate) fn put(&self, to: &mut Vec<u8>) {
         let reports = self.reports.iter().take(DEMAND_REPORTS_MAX);
-        to.push(self.is_alert.into());
+        to.push(match self.alert {
+            FloodAlert::None => 0,
+            FloodAlert::Trouble => 1,
+            FloodAlert::Isolation => 2,
+        });
         to.push(reports.len() as u8);
         for report in reports {
             to.extend(report.url.to_be_bytes());
@@ -35,7 +38,12 @@ impl DemandMessage {
     }
 
     pub(crate) fn read(key: u64, from: &mut WireReader<'_>) -> Result<Self, MalformedValue> {
-        let is_alert = read_flag(from)?;
+        let alert = match from.u8()? {
+            0 => FloodAlert::None,
+            1 => FloodAlert::Trouble,
+            2 => FloodAlert::Isolation,
+            _ => return Err(MalformedValue),
+        };
         let count = usize::from(from.u8()?);
         if count > DEMAND_REPORTS_MAX {
             return Err(MalformedValue);
@@ -43,7 +51,7 @@ impl DemandMessage {
         let reports = (0..count).map(|_| read_report(from));
         Ok(DemandMessage {
             key,
-            is_alert,
+            alert,
             reports: reports.collect::<Result<_, _>>()?,
         })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;
-use weir_base::key_load::{DemandReport, GroupKeys, KeyUsage};
+use weir_base::key_load::{DemandReport, FloodAlert, GroupKeys, KeyUsage};
 use weir_fixtures::recorded::Recording;
 
 use crate::facts::{Fact, FactMessage};
@@ -238,7 +238,7 @@ fn demand() -> (u64, Option<Measurement>) {
     let reports = vec![report(Some(11)), report(None)];
     let message = DemandMessage {
         key: 1,
-        is_alert: true,
+        alert: FloodAlert::Trouble,
         reports,
     };
     (message.key, Some(Measurement::Demand(message)))

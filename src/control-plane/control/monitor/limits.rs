@@ -72,7 +72,7 @@ impl LimitExchange {
             let floods = self.limits[&key].floods();
             DemandMessage {
                 key: key ^ DEMAND_BIT,
-                is_alert: floods.is_alert(),
+                alert: floods.alert(),
                 reports: floods.take_reports(),
             }
         });
@@ -85,7 +85,7 @@ impl LimitExchange {
         if let Some(limit) = self.limits.get(&(message.key ^ DEMAND_BIT)) {
             limit
                 .floods()
-                .add_reports(&message.reports, message.is_alert, now_micros);
+                .add_reports(&message.reports, message.alert, now_micros);
         }
     }
 

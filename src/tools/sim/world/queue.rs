@@ -141,14 +141,14 @@ impl World<'_> {
             let demand = floods
                 .must_report(now_micros)
                 .then(|| floods.take_reports());
-            let is_alert = floods.is_alert();
+            let alert = floods.alert();
             for (_, other) in groups.clone().filter(|(at, _)| *at != sender) {
                 let limit = other.auto_limit();
                 if let Some(report) = report {
                     limit.receive(report, now_micros);
                 }
                 if let Some(demand) = &demand {
-                    limit.floods().add_reports(demand, is_alert, now_micros);
+                    limit.floods().add_reports(demand, alert, now_micros);
                 }
             }
         }

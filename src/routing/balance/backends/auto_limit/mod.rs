@@ -418,6 +418,11 @@ impl AutoLimit {
                 copy.store(classes.to_bits(), Relaxed);
             }
         }
+        if state.active().map(ActiveLimit::phase) == Some(LimitPhase::Limiting)
+            && let Some(floods) = self.floods.get()
+        {
+            floods.note_proved_queue();
+        }
         if has_ended {
             self.queue.open();
         }

@@ -4,8 +4,10 @@
 //! fraction, because one slow request from each of many nodes can fill a backend. There are then
 //! pauses between the requests (Kumar et al., "Swift", 2020).
 
-use super::counts::{CURRENT, Demand, POLL_TIME};
-use super::suspects::{FLOOD_FACTOR, FloodKind};
+use std::ops::Range;
+
+use super::counts::{CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
+use super::suspects::{FLOOD_FACTOR, FloodKind, is_slower};
 use crate::backends::attempt::AbandonedWork;
 
 /// A cap is in use for this long after a request has waited for it.
@@ -18,15 +20,18 @@ const MEMORY: f32 = 180.0;
 const DECREASE: f32 = 0.7;
 const INCREASE: f32 = 0.8;
 
-/// Near the size that has done harm, it grows this many times as slowly.
+/// Between these multiples of the size that has done harm, it grows this many times as slowly.
+const NEAR: Range<f32> = 0.4..1.3;
 const CAUTION: f32 = 12.0;
 
 /// The longest round of a cap that is shrinking or has not helped, and of any other.
 const SHORT_ROUND: f32 = 5.0;
 const ROUND_MAX: f32 = 30.0;
 
-/// The base time of a flood rises by at most this share in a second.
-const BASE_DRIFT: f32 = 0.02;
+/// The pages of the others show no queue below the first multiple of their usual time, and a clear
+/// one above the second.
+const CALM_SLOWNESS: f32 = 1.2;
+const QUEUE_SLOWNESS: f32 = 1.4;
 
 /// An isolated source gets the slots for its usual requests if each took at most this long, because
 /// the rest may be long polls. While it is stopped, at least this share of those is left.
@@ -47,6 +52,15 @@ pub(super) enum HarmLevel {
     Losses,
 }
 
+/// The response times of the other clients, which show a queue long before they are late.
+#[derive(Clone, Copy)]
+pub(super) struct PageTimes {
+    /// How many times as long as usual they take.
+    slowness: f32,
+    /// The time after which they show a change.
+    lag: f32,
+}
+
 /// What a review has found about a flood.
 #[derive(Clone, Copy)]
 pub(super) struct CapReview {
@@ -57,19 +71,15 @@ pub(super) struct CapReview {
     /// How many times the expected number of requests it sends, and the same for their time.
     pub(super) growth: f32,
     pub(super) cost: f32,
-    /// True if its requests take far longer than usual, for whatever reason.
-    pub(super) is_slower: bool,
+    /// Its recent requests through all nodes.
+    pub(super) recent: Demand,
     /// True if it has hardly any requests. It then keeps its cap against a burst, but one may pass.
     pub(super) has_left: bool,
-    /// True if its latest requests show that it is a victim.
-    pub(super) is_cleared: bool,
+    pub(super) pages: PageTimes,
     /// Its usual requests in flight through this node, and its current ones through all nodes.
     pub(super) usual_load: f32,
     pub(super) load: f32,
     pub(super) request_time: f32,
-    pub(super) usual_time: f32,
-    /// The time between two of its requests that end, on any node.
-    pub(super) gap: f32,
     /// From 0 to 1, and different on each node.
     pub(super) random: f32,
 }
@@ -91,8 +101,6 @@ pub(super) struct FloodCap {
     debt: f32,
     since_wait: f32,
     since_decrease: f32,
-    /// The least time that its requests have lately taken.
-    base_time: f32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +139,53 @@ impl HarmLevel {
     }
 }
 
+impl CapReview {
+    fn usual_time(self) -> f32 {
+        self.recent.usual.mean_time()
+    }
+
+    /// Reports whether many of its requests never reach a backend. That shows even on a node that
+    /// gets too few of them for any to wait.
+    fn is_held(self) -> bool {
+        self.recent.actual.ended < DECREASE * self.recent.actual.arrived
+    }
+
+    /// Returns the time between two of its requests that end.
+    fn gap(self) -> f32 {
+        RECENT / (self.recent.actual.ended + 0.5)
+    }
+}
+
+impl PageTimes {
+    /// Takes the recent and the current requests of each URL class.
+    pub(super) fn new(urls: impl Iterator<Item = (Demand, Demand)> + Clone) -> PageTimes {
+        let pages =
+            urls.filter(|(url, _)| url.is_established() && url.usual.mean_time() < LONG_POLL_TIME);
+        let rate: f32 = pages
+            .clone()
+            .map(|(url, _)| url.actual.arrived / RECENT)
+            .sum();
+        // The fewer the current requests are, the more the earlier ones count.
+        let weight = (3.0 / rate).powi(2).min(1.0);
+        let (mut time, mut usual_time, mut longest) = (0.01, 0.01, 0.0f32);
+        for (recent, mut latest) in pages {
+            latest += recent * weight;
+            time += latest.actual.arrived * latest.actual.mean_time();
+            usual_time += latest.actual.arrived * recent.usual.mean_time();
+            longest = longest.max(recent.usual.mean_time());
+        }
+        PageTimes {
+            slowness: time / usual_time,
+            // It takes about eight requests, and they must first become slower and then end.
+            lag: 2.0 + 2.0 * longest + 8.0 / rate.max(0.1),
+        }
+    }
+
+    pub(super) fn are_calm(self) -> bool {
+        self.slowness < CALM_SLOWNESS
+    }
+}
+
 impl FloodCap {
     /// Stops a flood. It resumes with `extra` requests in flight, and never gets less than
     /// `extra_min`.
@@ -151,7 +206,6 @@ impl FloodCap {
             debt: 0.0,
             since_wait: 0.0,
             since_decrease: 0.0,
-            base_time: REQUEST_TIME_MAX,
         }
     }
 
@@ -186,7 +240,7 @@ impl FloodCap {
     }
 
     pub(super) fn is_forgotten(&self) -> bool {
-        self.since_wait > MEMORY
+        self.since_wait > MEMORY || self.is_isolated() && self.state == CapState::Dormant
     }
 
     pub(super) fn is_at_minimum(&self) -> bool {
@@ -232,8 +286,13 @@ impl FloodCap {
         }
     }
 
+    /// Begins to lift it, because its source was a victim.
+    pub(super) fn clear(&mut self) {
+        self.state = CapState::Lifting;
+    }
+
     pub(super) fn review(&mut self, review: CapReview) {
-        if self.is_lifting() || self.is_isolated() && review.is_cleared {
+        if self.is_lifting() {
             return self.lift(review);
         }
         let was_stopped = self.state == CapState::Stopped;
@@ -243,15 +302,12 @@ impl FloodCap {
         if review.harm == HarmLevel::None
             && self.history == CapHistory::Untried
             && !self.has_grown
-            && review.usual_time < POLL_TIME
+            && review.usual_time() < POLL_TIME
         {
             self.trust = 1.0;
         }
         self.floor = review.usual_load * self.usual_share(review);
         let request_time = review.request_time.min(REQUEST_TIME_MAX);
-        self.base_time = request_time
-            .min(self.base_time * (1.0 + BASE_DRIFT * review.seconds))
-            .max(0.01);
         if review.has_left {
             self.debt = 0.0;
         } else if was_stopped && !self.is_isolated() {
@@ -259,7 +315,7 @@ impl FloodCap {
             self.debt = review.random * request_time;
         }
         // The effect of a change shows after about this time.
-        let round = 1.5 * request_time.max(review.gap / 2.0) + 1.0;
+        let round = 1.5 * request_time.max(review.gap() / 2.0) + 1.0;
         let has_just_stopped = self.state == CapState::Stopped && !was_stopped;
         if review.harm == HarmLevel::None {
             self.increase(review, round);
@@ -276,8 +332,8 @@ impl FloodCap {
             // The usual users of a source get little of its slots in a large flood.
             return self.trust * (1.5 * FLOOD_FACTOR / review.growth).min(1.0);
         }
-        let work = (WORK_TIME_MAX / review.usual_time).min(1.0);
-        if review.usual_time < POLL_TIME {
+        let work = (WORK_TIME_MAX / review.usual_time()).min(1.0);
+        if review.usual_time() < POLL_TIME {
             work
         } else {
             work * self.trust.max(TRUST_MIN)
@@ -298,16 +354,15 @@ impl FloodCap {
 
     fn next_state(&self, review: CapReview) -> CapState {
         // A backlog hides the cost of a request.
-        let may_be_costly = review.is_slower
+        let may_be_costly = is_slower(review.recent)
             && (review.harm > HarmLevel::None || self.since_decrease < 3.0 * IN_USE);
         // These would look harmless: a flood that has just been stopped, one that has not changed,
         // and long polls that have turned into work.
         let is_opaque = self.since_decrease < 2.0 * IN_USE
             || self.kind == FloodKind::Dominant
-            || review.usual_time >= POLL_TIME;
-        // On a quiet node, few requests wait.
+            || review.usual_time() >= POLL_TIME;
         let is_unclear = self.is_isolated()
-            && (review.harm == HarmLevel::Losses || self.since_wait < 3.0 * IN_USE);
+            && (review.harm == HarmLevel::Losses || self.is_in_use() || review.is_held());
         let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
             || may_be_costly
             || is_unclear
@@ -327,30 +382,26 @@ impl FloodCap {
         if self.since_wait >= round || review.is_idle {
             return;
         }
-        // Long polls need hundreds of slots. If they are work, the others show that just as soon.
-        let is_long = review.request_time > 0.8 * REQUEST_TIME_MAX;
-        let round = if is_long {
-            SHORT_ROUND
-        } else {
-            round.min(2.0 * SHORT_ROUND)
-        };
+        let is_delayed = review.pages.slowness > QUEUE_SLOWNESS;
+        let quick = review.pages.lag.max(round.min(SHORT_ROUND));
+        let cautious = round * CAUTION;
+        // If it behaves as usual, the harm may have had another cause.
+        let is_suspect = self.kind == FloodKind::Changed || is_slower(review.recent);
         let time = match self.history {
             CapHistory::InVain if review.cost < FLOOD_FACTOR => round.min(SHORT_ROUND),
-            // Its own requests show a queue long before enough others are late.
-            _ if !is_long && review.request_time > self.base_time / DECREASE => round * CAUTION,
-            // It behaves as usual, so the harm may have had another cause.
-            CapHistory::HarmfulAt(_) if self.kind != FloodKind::Changed && !review.is_slower => {
-                2.0 * round
+            CapHistory::HarmfulAt(size) if is_delayed && self.extra > DECREASE * size => return,
+            // As in CUBIC (RFC 9438), it grows quickly again once it is above that size.
+            CapHistory::HarmfulAt(size) if is_suspect && NEAR.contains(&(self.extra / size)) => {
+                cautious
             }
-            // As in CUBIC (RFC 9438), it grows quickly again once it is far above that size.
-            CapHistory::HarmfulAt(size) if self.extra > 0.4 * size => {
-                round * (CAUTION * (size / self.extra).powi(2)).clamp(1.0, CAUTION)
-            }
-            CapHistory::HarmfulAt(_) | CapHistory::Untried | CapHistory::InVain => round,
+            _ if is_delayed => cautious,
+            _ if review.pages.are_calm() => quick,
+            _ => cautious.min(3.0 * quick),
         };
         self.extra += (self.extra + self.trust * review.usual_load / 4.0)
             * (INCREASE * review.seconds / time.min(ROUND_MAX)).min(1.0);
-        self.has_grown = true;
+        // Growth in a slowdown says nothing about the size that does harm.
+        self.has_grown |= review.pages.slowness < FLOOD_FACTOR;
     }
 
     fn decrease(&mut self, load: f32) {

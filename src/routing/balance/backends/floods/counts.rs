@@ -12,8 +12,10 @@ use crate::backends::judgement::{LATE_MIN, WORK_MILLIS_MIN};
 pub(super) const RECENT: f32 = 8.0;
 pub(super) const CURRENT: f32 = 1.5;
 
-/// Requests that usually take this long may be long polls, which need no worker.
+/// Requests that usually take this long may be long polls, which need no worker. From the second
+/// time on, they probably are.
 pub(super) const POLL_TIME: f32 = 0.8;
+pub(super) const LONG_POLL_TIME: f32 = 3.0;
 
 /// This many late or lost requests may be chance.
 pub(super) const CHANCE: f32 = 2.0;
@@ -68,7 +70,7 @@ impl RequestCounts {
 
     /// Returns the mean time, or infinity if so few have had a response that it could be anything.
     pub(super) fn time_bound(self) -> f32 {
-        if self.responses > CHANCE.max(self.lost.min(self.ended) / 4.0) {
+        if self.responses > CHANCE.max(self.lost.min(self.ended) / 2.0) {
             self.mean_time()
         } else {
             f32::INFINITY

@@ -398,9 +398,11 @@ impl CountedFlows {
         let is_outage = self.has_outage();
         for (url, total) in totals {
             let flows = self.flows.iter_mut().filter(|(id, _)| id.url == url);
+            // Slow pages may share their class with far more quick requests.
+            let has_slow_part = total.actual.lost < CHANCE && total.actual.late_share() < 0.6;
             let (mut left, request) = match bounds(url) {
                 None => continue,
-                Some(UsualBound::Time(_)) if total.actual.are_prompt() => continue,
+                Some(UsualBound::Time(_)) if total.actual.are_prompt() || has_slow_part => continue,
                 Some(UsualBound::Unproved(_)) if !is_outage => continue,
                 Some(UsualBound::Unproved(None)) => {
                     flows.for_each(|(_, flow)| flow.pending[1] = RequestCounts::default());

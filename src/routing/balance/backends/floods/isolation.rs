@@ -4,16 +4,21 @@
 //! while most clients are lost and nothing stands out, every delayed source gets a cap of at most
 //! its usual requests in flight. Once the backends have drained, the victims take their usual time
 //! again and are cleared. If none is, the backends have become slower, and all these caps end.
+//!
+//! The backends drain only if all nodes take part, so the node that begins invites the others.
 
 use std::collections::BTreeMap;
 
-use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts};
+use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::suspects::{FLOOD_FACTOR, SHARE_MIN, is_slower};
 use super::url_times::{SAME_SLOWDOWN, STEADY};
 
-/// It begins once this share of the clients is lost, so that it costs little in a slowdown.
+/// It begins once this share of the clients is lost, so that it costs little in a slowdown. It
+/// needs fewer in a proved queue, and more while a known flood may have left a backlog.
 const LOST_SHARE_MIN: f32 = 0.6;
+const LOST_SHARE_IN_QUEUE: f32 = 0.15;
+const LOST_SHARE_IN_BACKLOG: f32 = 0.9;
 
 /// A queue delays nearly all requests, unlike customers that hang and retry.
 const LATE_SHARE_MIN: f32 = 0.85;
@@ -24,6 +29,19 @@ const CROWD_GROWTH: f32 = 1.3;
 /// A difference in time below this shows nothing.
 const NOISE: f32 = 0.05;
 
+/// The proof of a queue by the adaptive limit counts for this long.
+const PROOF_MEMORY: f32 = 20.0;
+
+/// The other nodes are asked to join for this long.
+const INVITATION: f32 = 3.0;
+
+/// The requests of a source that has a cap from an isolation.
+pub(super) struct IsolatedSource {
+    pub(super) source: FloodSource,
+    pub(super) recent: Demand,
+    pub(super) current: Demand,
+}
+
 #[derive(Default)]
 pub(super) struct Isolation {
     phase: IsolationPhase,
@@ -31,6 +49,11 @@ pub(super) struct Isolation {
     lasted: f32,
     /// How often it has begun in this incident.
     count: i32,
+    /// True if this node has begun it by itself.
+    is_own: bool,
+    /// For how much longer the invitation of another node counts, and the proof of a queue.
+    invited_for: f32,
+    proved_for: f32,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -43,52 +66,98 @@ enum IsolationPhase {
     Failed(f32),
 }
 
+impl IsolatedSource {
+    /// Returns the time of its current requests, including those that have yet to end.
+    fn time(&self) -> f32 {
+        let current = self.current.actual;
+        (current.busy / current.ended).max(current.response_time / current.responses)
+    }
+
+    /// Returns the requests that it would have in flight without a cap.
+    fn demand(&self) -> f32 {
+        let time = self.time().min(self.recent.actual.mean_time());
+        self.recent.actual.arrived / RECENT * time
+    }
+
+    fn is_costly(&self) -> bool {
+        self.time() > FLOOD_FACTOR * self.recent.usual.mean_time() + NOISE
+    }
+
+    /// Reports whether its current requests take their usual time.
+    fn is_quick(&self) -> bool {
+        let (current, usual) = (self.current.actual, self.recent.usual);
+        let has_changed = usual.mean_time() >= POLL_TIME
+            && (usual.left_share() > 0.5 || FLOOD_FACTOR * self.time() < usual.mean_time());
+        // After an upgrade, its usual responses may count as cache hits.
+        let is_instant = current.ended > 2.0 * CHANCE && self.time() < NOISE;
+        !has_changed && (is_instant || current.responses > 0.8 && !self.is_costly())
+    }
+}
+
 impl Isolation {
+    /// Reports whether the other nodes must be asked to join.
+    pub(super) fn has_just_begun(&self) -> bool {
+        self.is_active() && self.is_own && self.lasted < INVITATION
+    }
+
+    pub(super) fn invite(&mut self) {
+        if !self.is_active() && (self.count == 0 || self.lasted > INVITATION) {
+            self.invited_for = INVITATION;
+        }
+    }
+
+    pub(super) fn is_invited(&self) -> bool {
+        self.invited_for > 0.0
+    }
+
+    pub(super) fn note_proved_queue(&mut self) {
+        self.proved_for = PROOF_MEMORY;
+    }
+
+    pub(super) fn has_proved_queue(&self) -> bool {
+        self.proved_for > 0.0
+    }
+
     pub(super) fn is_active(&self) -> bool {
         matches!(self.phase, IsolationPhase::Active(_))
     }
 
     pub(super) fn advance(&mut self, seconds: f32, is_alert: bool) {
         self.lasted += seconds;
+        self.invited_for -= seconds;
+        self.proved_for -= seconds;
         if !is_alert && self.lasted > 4.0 * RECENT {
-            *self = Isolation::default();
+            self.count = 0;
+            self.enter(IsolationPhase::Off);
         }
     }
 
     /// Begins or widens it, and returns the sources that need a cap. `flows` are the recent
     /// requests of those that have none.
-    pub(super) fn select(&mut self, flows: &[(CountedFlowId, Demand)]) -> Vec<FloodSource> {
+    pub(super) fn select(
+        &mut self,
+        flows: &[(CountedFlowId, Demand)],
+        has_backlog: bool,
+    ) -> Vec<FloodSource> {
         let sources = delayed_sources(flows);
         if !self.is_active() {
             let delayed: Demand = sources.values().copied().sum();
-            if !self.is_due(delayed) || !crowds_out(&sources, flows) {
+            let lost_share = if has_backlog {
+                LOST_SHARE_IN_BACKLOG
+            } else if self.has_proved_queue() {
+                LOST_SHARE_IN_QUEUE
+            } else {
+                LOST_SHARE_MIN
+            };
+            self.is_own = self.is_due(delayed) && crowds_out(&sources, flows, lost_share);
+            if !self.is_own && !self.is_invited() {
                 return Vec::new();
             }
+            self.invited_for = 0.0;
             self.count += 1;
             self.enter(IsolationPhase::Active(delayed.actual.mean_time()));
         }
         sources.into_keys().collect()
-    }
-
-    /// Reports whether the `current` requests of a source show that it is a victim.
-    pub(super) fn clears(
-        &self,
-        current: RequestCounts,
-        usual: RequestCounts,
-        is_last: bool,
-    ) -> bool {
-        // The first term includes requests that have yet to end.
-        let time = (current.busy / current.ended).max(current.response_time / current.responses);
-        let usual_time = usual.mean_time();
-        // Long polls that have turned into work need not take any longer.
-        let may_be_work = usual_time >= POLL_TIME
-            && (usual.left_share() > 0.5
-                || is_last && self.count > 1
-                || FLOOD_FACTOR * time < usual_time);
-        // After an upgrade, its usual responses may count as cache hits.
-        let is_instant = current.ended > 2.0 * CHANCE && time < NOISE;
-        !may_be_work
-            && (is_instant || current.responses > 0.8 && time < FLOOD_FACTOR * usual_time + NOISE)
     }
 
     /// Continues the isolation of a previous process.
@@ -96,34 +165,55 @@ impl Isolation {
         self.enter(IsolationPhase::Active(0.0));
     }
 
-    /// Records that a source was cleared, which proves the queue.
-    pub(super) fn succeed(&mut self) {
-        self.enter(IsolationPhase::Off);
+    /// Returns the `isolated` sources that have turned out to be victims, or `None` if the backends
+    /// have become slower for all of them.
+    pub(super) fn review(
+        &mut self,
+        isolated: &[IsolatedSource],
+        may_have_backlog: bool,
+    ) -> Option<Vec<FloodSource>> {
+        let is_drained = self.is_drained(isolated, may_have_backlog);
+        // Long polls that have turned into work need not take any longer. So a slow source is
+        // cleared only if others explain the queue: by their size, or else by their cost.
+        let demand: f32 = isolated.iter().map(IsolatedSource::demand).sum();
+        let has_culprit = is_drained
+            && (self.is_active() || self.lasted < 3.0 * RECENT)
+            && isolated.iter().any(IsolatedSource::is_costly);
+        let is_cleared = |own: &&IsolatedSource| {
+            let usual = own.recent.usual.mean_time();
+            let is_minor = usual < LONG_POLL_TIME && demand > 2.0 * own.demand();
+            own.is_quick() && (usual < POLL_TIME || is_minor || has_culprit)
+        };
+        let cleared: Vec<_> = isolated.iter().filter(is_cleared).collect();
+        if self.is_active() && (!cleared.is_empty() || isolated.is_empty()) {
+            self.enter(IsolationPhase::Off);
+        } else if self.is_active() && is_drained {
+            let recent: Demand = isolated.iter().map(|own| own.recent).sum();
+            self.enter(IsolationPhase::Failed(recent.actual.mean_time()));
+            return None;
+        }
+        Some(cleared.iter().map(|own| own.source).collect())
     }
 
-    /// Ends it, and returns true, if the requests of its sources stay slow without a backlog. One
+    /// Reports whether the requests of the isolated sources no longer wait behind a backlog. One
     /// that weir no longer sees counts until the delay has shrunk.
-    pub(super) fn fail_if_drained(
-        &mut self,
-        recent: Demand,
-        current: Demand,
-        may_have_backlog: bool,
-    ) -> bool {
-        let time = recent.actual.mean_time();
+    fn is_drained(&self, isolated: &[IsolatedSource], may_have_backlog: bool) -> bool {
         let IsolationPhase::Active(first) = self.phase else {
-            return false;
+            return self.lasted > RECENT;
         };
-        let has_shrunk = time < SAME_SLOWDOWN.start * first;
+        let recent: Demand = isolated.iter().map(|own| own.recent).sum();
+        let current: Demand = isolated.iter().map(|own| own.current).sum();
+        let delays = isolated.iter().map(|own| own.recent.delay());
+        let time = delays.fold(recent.actual.mean_time(), f32::max);
         let response_time = |counts: RequestCounts| counts.response_time / counts.responses;
+        let has_shrunk = current.actual.responses > 0.8
+            && response_time(current.actual) < SAME_SLOWDOWN.start * first;
         let is_shrinking =
             response_time(current.actual) < STEADY.start * response_time(recent.actual);
         // Requests that wait behind a backlog take longer than the isolation has lasted.
         let is_over =
             self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();
-        if is_over && !is_shrinking && (has_shrunk || !may_have_backlog) {
-            self.enter(IsolationPhase::Failed(time));
-        }
-        !self.is_active()
+        is_over && !is_shrinking && (has_shrunk || !may_have_backlog)
     }
 
     fn is_due(&self, delayed: Demand) -> bool {
@@ -145,7 +235,11 @@ impl Isolation {
 
 /// Reports whether most clients are lost, apart from those of any one of the delayed `sources`. A
 /// single client is no victim, or it could get others capped by leaving.
-fn crowds_out(sources: &BTreeMap<FloodSource, Demand>, flows: &[(CountedFlowId, Demand)]) -> bool {
+fn crowds_out(
+    sources: &BTreeMap<FloodSource, Demand>,
+    flows: &[(CountedFlowId, Demand)],
+    lost_share: f32,
+) -> bool {
     let urls = by_url(flows.iter().copied()).into_values();
     let healthy: Demand = urls.filter(|url| url.is_healthy_page()).sum();
     sources.keys().any(|suspect| {
@@ -154,7 +248,7 @@ fn crowds_out(sources: &BTreeMap<FloodSource, Demand>, flows: &[(CountedFlowId, 
             .filter(|(source, _)| *source != suspect && matches!(source, FloodSource::Url(_)));
         let others: Demand = others.map(|(_, own)| *own).chain([healthy]).sum();
         others.loses_clients()
-            && others.actual.lost_share() > LOST_SHARE_MIN
+            && others.actual.lost_share() > lost_share
             && others.actual.late_share() > LATE_SHARE_MIN
     })
 }
@@ -192,5 +286,6 @@ fn delayed_sources(flows: &[(CountedFlowId, Demand)]) -> BTreeMap<FloodSource, D
 fn is_delayed(url: Demand) -> bool {
     let usual = url.usual.mean_time();
     is_slower(url)
+        || url.is_troubled(CHANCE)
         || usual >= POLL_TIME && !SAME_SLOWDOWN.contains(&(url.actual.mean_time() / usual))
 }

@@ -7,6 +7,7 @@
 //! The workers of a node share one lock. While all is well, only a sample of the requests takes it.
 
 mod cap;
+mod caps;
 mod counts;
 mod flows;
 mod isolation;
@@ -17,11 +18,11 @@ mod tests;
 mod url_times;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use weir_base::key_load::DemandReport;
+use weir_base::key_load::{DemandReport, FloodAlert};
 
 use self::flows::CountedFlowId;
 pub use self::state::HandedFloods;
@@ -41,6 +42,8 @@ pub struct FloodControl {
     /// How many requests of each class one sample stands for, and when that was worked out.
     weights: [AtomicU32; CLASSES],
     weighed_micros: AtomicU64,
+    /// True if the adaptive limit has had the proof of a queue since the last event.
+    has_proof: AtomicBool,
     state: Mutex<FloodState>,
     /// The name of the group at its first request, for the log.
     name: OnceLock<Arc<str>>,
@@ -58,6 +61,7 @@ impl FloodControl {
             queue: queue.clone(),
             weights: [const { AtomicU32::new(1) }; _],
             weighed_micros: AtomicU64::new(0),
+            has_proof: AtomicBool::new(false),
             state: Mutex::default(),
             name: OnceLock::new(),
         }
@@ -85,10 +89,9 @@ impl FloodControl {
         })
     }
 
-    /// Reports whether this node needs the reports of the others.
     #[must_use]
-    pub fn is_alert(&self) -> bool {
-        self.state.lock().is_alert()
+    pub fn alert(&self) -> FloodAlert {
+        self.state.lock().alert()
     }
 
     /// Reports whether any node is alert.
@@ -104,8 +107,8 @@ impl FloodControl {
     }
 
     /// Adds the requests of another node to those of this one.
-    pub fn add_reports(&self, reports: &[DemandReport], is_alert: bool, now_micros: u64) {
-        self.change(now_micros, |state| state.add_reports(reports, is_alert));
+    pub fn add_reports(&self, reports: &[DemandReport], alert: FloodAlert, now_micros: u64) {
+        self.change(now_micros, |state| state.add_reports(reports, alert));
     }
 
     #[must_use]
@@ -149,13 +152,17 @@ impl FloodControl {
             usual: history.usual_time(class),
             is_prompt: history.is_prompt(class),
             is_mostly_left: history.is_mostly_left(class),
-            is_limited: group.throttled_classes().contains(class),
             rate: history.usual_rate(class, now_micros),
         };
         Some(FloodSample {
             request: self.change(now_micros, |state| state.arrive(id, known, weight)),
             control: Arc::clone(self),
         })
+    }
+
+    /// Records that the adaptive limit has found a queue in the backends, and is still in force.
+    pub(super) fn note_proved_queue(&self) {
+        self.has_proof.store(true, Relaxed);
     }
 
     pub(super) fn turn_off(&self) {
@@ -168,6 +175,9 @@ impl FloodControl {
     fn change<R>(&self, now_micros: u64, change: impl FnOnce(&mut FloodState) -> R) -> R {
         let mut state = self.state.lock();
         if state.advance(now_micros, |key| self.queue.in_flight(key)) {
+            if self.has_proof.swap(false, Relaxed) {
+                state.note_proved_queue();
+            }
             self.publish_caps(&state);
             self.publish_weights(&state, now_micros);
         }
@@ -176,8 +186,7 @@ impl FloodControl {
 
     fn publish_caps(&self, state: &FloodState) {
         let had_caps = self.queue.has_flood_caps();
-        self.queue
-            .set_flood_caps(state.caps().map(|(key, cap)| (key, cap.slots())).collect());
+        self.queue.set_flood_caps(state.slots());
         match (self.name.get(), had_caps, self.queue.has_flood_caps()) {
             (Some(name), false, true) => tracing::warn!(
                 "group {name} holds back a client or URL that may be a flood; to turn that off, \

@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use weir_base::key_load::DemandReport;
+use weir_base::key_load::{DemandReport, FloodAlert};
 
-use super::cap::{CapReview, FloodCap, HarmLevel};
+use super::cap::{CapReview, FloodCap, HarmLevel, PageTimes};
+use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
 use super::counts::{CHANCE, CURRENT, Demand, RECENT, merge_quiet};
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
-use super::isolation::Isolation;
-use super::suspects::{
-    self, FloodKind, SHARE_MIN, Suspect, cost_factor, is_slower, is_surging_client,
-};
+use super::isolation::{IsolatedSource, Isolation};
+use super::suspects::{self, FloodKind, SHARE_MIN, Suspect, cost_factor, is_surging_client};
 use super::url_times::{KnownClass, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::UrlClass;
@@ -36,13 +35,11 @@ const BACKLOG_MICROS: u64 = 120_000_000;
 const CAP_MIN: f32 = 0.25;
 const CAP_SHARE_MIN: f32 = 1.0 / 8.0;
 
-const CAPS_MAX: usize = 64;
-
 #[derive(Default)]
 pub(super) struct FloodState {
     flows: CountedFlows,
     urls: BTreeMap<UrlId, UrlTimes>,
-    caps: BTreeMap<FloodSource, FloodCap>,
+    caps: FloodCaps,
     isolation: Isolation,
     /// The times of the latest event, step, review and request.
     now_micros: u64,
@@ -91,32 +88,44 @@ pub struct HandedFloods {
     caps: Vec<HandedCap>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct HandedCap {
-    source: FloodSource,
-    kind: FloodKind,
-    least: u32,
-    size: u32,
-}
-
 impl FloodState {
     /// Reports whether this node needs exact counts, and those of the other nodes.
     pub(super) fn is_alert(&self) -> bool {
-        self.trouble.is_present || self.has_floods() || self.is_lifting()
+        self.trouble.is_present || self.caps.has_floods() || self.caps.is_lifting()
+    }
+
+    pub(super) fn alert(&self) -> FloodAlert {
+        if self.isolation.has_just_begun() {
+            FloodAlert::Isolation
+        } else if self.is_alert() {
+            FloodAlert::Trouble
+        } else {
+            FloodAlert::None
+        }
+    }
+
+    pub(super) fn note_proved_queue(&mut self) {
+        self.isolation.note_proved_queue();
     }
 
     /// Returns the number of floods whose requests have lately waited.
     pub(super) fn held_back(&self) -> usize {
-        self.caps.values().filter(|cap| cap.is_in_use()).count()
+        self.caps.in_use().count()
     }
 
     /// Returns the caps that are in force, each with its counter in the queue.
-    pub(super) fn caps(&self) -> impl Iterator<Item = (KeyIndex, &FloodCap)> {
-        let enforced = self
-            .caps
-            .iter()
-            .filter(|(_, cap)| cap.is_enforced() || cap.is_lifting());
-        enforced.filter_map(|(source, cap)| Some((counter(&self.urls, *source)?, cap)))
+    pub(super) fn caps(&self) -> impl Iterator<Item = (KeyIndex, FloodCap)> {
+        let caps = self.caps.in_force();
+        caps.filter_map(|(source, cap)| Some((counter(&self.urls, source)?, cap)))
+    }
+
+    /// Returns how many requests each counter of the queue may have in flight at this moment.
+    pub(super) fn slots(&self) -> BTreeMap<KeyIndex, u32> {
+        let slots = self.caps.in_force().filter_map(|(source, cap)| {
+            let slots = cap.slots().saturating_add(self.exempt(source));
+            Some((counter(&self.urls, source)?, slots))
+        });
+        slots.collect()
     }
 
     /// Returns the requests a second of each URL class.
@@ -133,7 +142,7 @@ impl FloodState {
 
     /// Removes the caps. No others are set until the next request arrives.
     pub(super) fn turn_off(&mut self) {
-        self.caps.clear();
+        self.caps = FloodCaps::default();
         self.urls.clear();
         self.isolation = Isolation::default();
     }
@@ -143,11 +152,11 @@ impl FloodState {
     }
 
     pub(super) fn take_reports(&mut self) -> Vec<DemandReport> {
-        let mut reports = self.flows.take_reports(&self.capped_clients());
+        let mut reports = self.flows.take_reports(&self.caps.capped_clients());
         for report in &mut reports {
             report.is_flood = self
                 .caps
-                .get(&FloodSource::from_report(report))
+                .get(FloodSource::from_report(report))
                 .is_some_and(|cap| {
                     cap.is_in_use() && !(cap.is_isolated() && self.isolation.is_active())
                 });
@@ -155,17 +164,20 @@ impl FloodState {
         reports
     }
 
-    pub(super) fn add_reports(&mut self, reports: &[DemandReport], is_alert: bool) {
-        if is_alert {
+    pub(super) fn add_reports(&mut self, reports: &[DemandReport], alert: FloodAlert) {
+        if alert == FloodAlert::Isolation {
+            self.isolation.invite();
+        }
+        if alert != FloodAlert::None {
             self.peer_alert_end_micros = self.now_micros + PEER_ALERT_MICROS;
         }
         for report in reports {
             self.flows.add_report(report);
             // Only a new node trusts the others, so that they cannot keep each other's caps alive.
             let source = FloodSource::from_report(report);
-            if report.is_flood && !self.has_seen_calm() && !self.caps.contains_key(&source) {
+            if report.is_flood && !self.has_seen_calm() && self.caps.get(source).is_none() {
                 self.flows.forget_usual(source);
-                self.add_cap(
+                self.caps.set(
                     source,
                     FloodCap::new(FloodKind::Changed, CAP_MIN * CAP_SHARE_MIN, 0.0),
                 );
@@ -174,35 +186,18 @@ impl FloodState {
     }
 
     pub(super) fn hand_over(&self) -> HandedFloods {
-        let mut caps = Vec::new();
-        for (&source, cap) in self.caps.iter().filter(|(_, cap)| cap.is_enforced()) {
-            let (kind, least, size) = cap.to_parts();
-            caps.push(HandedCap {
-                source,
-                kind,
-                least: (least * 1e3).ceil() as u32,
-                size: (size * 1e3) as u32,
-            });
-        }
         HandedFloods {
             flows: self.flows.hand_over(),
-            caps,
+            caps: self.caps.hand_over(),
         }
     }
 
     pub(super) fn take_over(&mut self, handed: &HandedFloods) {
         self.flows.take_over(&handed.flows);
         self.calm_total = USUAL_MEMORY;
-        for cap in &handed.caps {
-            // The previous process still has requests in flight.
-            let size = cap.size as f32 / 1e3 / 2.0;
-            self.add_cap(
-                cap.source,
-                FloodCap::new(cap.kind, cap.least as f32 / 1e3, size),
-            );
-        }
+        self.caps.take_over(&handed.caps);
         // Once an isolation has succeeded, hardly any cap but that of the flood is left.
-        if self.isolated().count() > 1 {
+        if self.caps.isolated().count() > 1 {
             self.isolation.resume();
         }
     }
@@ -295,7 +290,7 @@ impl FloodState {
             .left_micros
             .map_or(0.0, |left| self.seconds_since(left));
         if awaited + 1.0 > AbandonedWork::HELD_MAX.as_secs_f32()
-            && self.is_capped(request.flow.id)
+            && self.caps.is_capped(request.flow.id)
             && !request.is_probe
         {
             self.backlog_end_micros = self.now_micros + BACKLOG_MICROS;
@@ -328,23 +323,22 @@ impl FloodState {
         }
         let seconds = self.seconds_since(self.stepped_micros);
         self.stepped_micros = self.now_micros;
-        for (&source, cap) in &mut self.caps {
-            let has_waiting = self
-                .flows
-                .iter()
-                .any(|(id, flow)| flow.waiting > 0 && id.is_from(source));
+        for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {
+            let has_waiting = self.flows_of(source).any(|flow| flow.waiting > 0);
+            let sent = counter(&self.urls, source).map_or(0, &in_flight);
             cap.advance(
                 seconds,
-                counter(&self.urls, source).map_or(0, &in_flight),
+                sent.saturating_sub(self.exempt(source)),
                 has_waiting,
             );
+            self.caps.set(source, cap);
         }
         let is_due = self.now_micros >= self.reviewed_micros + REVIEW_MICROS;
         if is_due {
             self.review(self.seconds_since(self.reviewed_micros));
             self.reviewed_micros = self.now_micros;
         }
-        is_due || self.has_floods() || self.is_lifting()
+        is_due || self.caps.has_floods() || self.caps.is_lifting()
     }
 
     fn judge(&mut self, request: &mut ObservedRequest, is_late: bool) {
@@ -354,7 +348,7 @@ impl FloodState {
         if is_late {
             counts.late += request.weight as f32;
         }
-        if !self.is_capped(request.flow.id)
+        if !self.caps.is_capped(request.flow.id)
             && let Some(times) = self.urls.get_mut(&request.flow.id.url)
         {
             times.note_request(is_late);
@@ -363,14 +357,13 @@ impl FloodState {
 
     fn review(&mut self, seconds: f32) {
         self.age += seconds;
-        self.caps.retain(|_, cap| !cap.is_forgotten());
         // Delays that no flood explains become usual in the end, and sooner just after a start.
         // Those under the adaptive limit come from a queue.
         let has_lasted = self.trouble.late_for > USUAL_MEMORY.min(0.4 * self.age)
-            && !self.urls.values().any(UrlTimes::is_limited);
-        let is_usual = !self.has_floods() && (self.trouble.late_for == 0.0 || has_lasted);
+            && !self.isolation.has_proved_queue();
+        let is_usual = !self.caps.has_floods() && (self.trouble.late_for == 0.0 || has_lasted);
         let has_seen_calm = self.has_seen_calm();
-        let capped = self.capped_clients();
+        let capped = self.caps.capped_clients();
         self.flows.review(seconds, is_usual, &capped, |url| {
             self.urls.get(&url)?.usual_bound(has_seen_calm)
         });
@@ -387,12 +380,13 @@ impl FloodState {
         }
         self.narrow_caps();
         self.look_for_slowdown(seconds);
+        self.review_isolation(seconds);
         let others = self.others(|flow| flow.recent);
         self.review_caps(seconds, &others);
-        self.review_isolation(seconds);
-        if self.has_floods() && self.harm() == HarmLevel::None {
+        self.caps.remove_forgotten();
+        if self.caps.has_floods() && self.harm() == HarmLevel::None {
             self.flows.follow_rates(&others, seconds, |id| {
-                id.sources().any(|source| self.caps.contains_key(&source))
+                id.sources().any(|source| self.caps.get(source).is_some())
             });
         }
         for (url, times) in &mut self.urls {
@@ -413,16 +407,18 @@ impl FloodState {
         } else {
             0.0
         };
-        if !is_late && !self.has_floods() && !self.flows.has_outage() {
+        if !is_late && !self.caps.has_floods() && !self.flows.has_outage() {
             self.calm_total += seconds;
         }
         // A quiet site loses no client for a moment now and then.
-        self.trouble.losing_for =
-            if self.trouble.is_present && self.harm() == HarmLevel::Losses && !self.is_lifting() {
-                self.trouble.losing_for + seconds
-            } else {
-                (self.trouble.losing_for - 4.0 * seconds).clamp(0.0, RECENT)
-            };
+        self.trouble.losing_for = if self.trouble.is_present
+            && self.harm() == HarmLevel::Losses
+            && !self.caps.is_lifting()
+        {
+            self.trouble.losing_for + seconds
+        } else {
+            (self.trouble.losing_for - 4.0 * seconds).clamp(0.0, RECENT)
+        };
     }
 
     fn find_floods(&mut self) {
@@ -430,7 +426,7 @@ impl FloodState {
             let mut flows = Vec::new();
             let mut capped_time = 0.0;
             for (id, flow) in self.flows.iter() {
-                if self.is_capped(id) {
+                if self.caps.is_capped(id) {
                     capped_time += flow.recent.actual.busy;
                 } else if !self.urls.get(&id.url).is_some_and(UrlTimes::has_slowdown) {
                     flows.push((id, flow.recent));
@@ -450,11 +446,12 @@ impl FloodState {
                 flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))
             });
             let may_isolate =
-                self.trouble.losing_for > RECENT && self.has_seen_calm() && !self.is_lifting();
+                self.trouble.losing_for > RECENT && self.has_seen_calm() && !self.caps.is_lifting();
             let others_time: f32 = flows.iter().map(|(_, flow)| flow.actual.busy).sum();
             let is_explained = self.trouble.losing_for < time_min
                 && (self.has_backlog() || capped_time > SHARE_MIN * others_time);
-            if self.isolation.is_active() || is_doubtful && may_isolate && !is_explained {
+            let is_needed = is_doubtful && may_isolate && !is_explained;
+            if self.isolation.is_active() || self.isolation.is_invited() || is_needed {
                 self.isolate(&flows);
             }
             let Some(flood) = flood.filter(|_| !self.isolation.is_active()) else {
@@ -462,7 +459,7 @@ impl FloodState {
             };
             self.trouble.losing_for = self.trouble.losing_for.min(RECENT);
             self.flows.discard_pending();
-            self.add_cap(flood.source, self.first_cap(flood));
+            self.caps.set(flood.source, self.first_cap(flood));
         }
     }
 
@@ -483,24 +480,10 @@ impl FloodState {
         FloodCap::new(flood.kind, least * share, served_load * share)
     }
 
-    /// Adds a cap. If there are too many, it replaces one that is not in use, or else that of a
-    /// client: a flood from ever more addresses must not keep its URL from getting one.
-    fn add_cap(&mut self, source: FloodSource, cap: FloodCap) {
-        if self.caps.len() >= CAPS_MAX {
-            let unused = self.caps.iter().find(|(_, cap)| !cap.is_in_use());
-            if let Some((&old, _)) = unused.or(self.caps.last_key_value()) {
-                self.caps.remove(&old);
-            }
-        }
-        self.caps.insert(source, cap);
-    }
-
     /// Passes the cap of a URL class on to the few clients that turn out to flood it.
     fn narrow_caps(&mut self) {
-        for (source, cap) in self.caps.clone() {
-            if let FloodSource::Url(url) = source
-                && cap.is_in_use()
-            {
+        for (source, cap) in self.caps.in_use().collect::<Vec<_>>() {
+            if let FloodSource::Url(url) = source {
                 let flows: Vec<_> = self
                     .flows
                     .iter()
@@ -508,8 +491,8 @@ impl FloodState {
                     .collect();
                 let clients = suspects::flooding_clients(&flows, url);
                 for client in &clients {
-                    if !self.has_cap(*client) {
-                        self.add_cap(*client, cap.share(clients.len()));
+                    if !self.caps.is_flood(*client) {
+                        self.caps.set(*client, cap.share(clients.len()));
                     }
                 }
             }
@@ -517,39 +500,30 @@ impl FloodState {
     }
 
     fn isolate(&mut self, flows: &[(CountedFlowId, Demand)]) {
-        for source in self.isolation.select(flows) {
+        for source in self.isolation.select(flows, self.has_backlog()) {
             let least = CAP_MIN * self.flows.local_share();
             self.flows.discard_pending();
-            self.add_cap(source, FloodCap::new(FloodKind::Isolated, least, 0.0));
+            self.caps
+                .set(source, FloodCap::new(FloodKind::Isolated, least, 0.0));
         }
     }
 
-    /// Ends an isolation once a source is cleared, or once it has not helped.
+    /// Lifts the caps of the sources that an isolation has cleared, or all if it has not helped.
     fn review_isolation(&mut self, seconds: f32) {
         self.isolation.advance(seconds, self.is_alert());
-        let is_cleared = |cap: &FloodCap| cap.is_isolated() && !cap.is_enforced();
         if self.isolation.is_active() {
-            if self.caps.values().any(is_cleared) || self.isolated().next().is_none() {
-                self.isolation.succeed();
-            } else if self.isolation.fail_if_drained(
-                self.isolated_demand(|flow| flow.recent),
-                self.isolated_demand(|flow| flow.current),
-                self.has_backlog(),
-            ) {
-                self.caps.retain(|_, cap| !cap.is_isolated());
-            }
             self.trouble.losing_for = 0.0;
         }
-        self.caps
-            .retain(|_, cap| !is_cleared(cap) || cap.is_lifting());
-    }
-
-    fn isolated_demand(&self, period: fn(&CountedFlow) -> Demand) -> Demand {
-        let flows = self
-            .flows
-            .iter()
-            .filter(|(id, _)| self.isolated().any(|(source, _)| id.is_from(*source)));
-        flows.map(|(_, flow)| period(flow)).sum()
+        let isolated = self.caps.isolated().map(|source| IsolatedSource {
+            source,
+            recent: self.demand(source, |flow| flow.recent),
+            current: self.demand(source, |flow| flow.current),
+        });
+        let isolated: Vec<_> = isolated.collect();
+        match self.isolation.review(&isolated, self.has_backlog()) {
+            Some(cleared) => self.caps.lift(&cleared),
+            None => self.caps.end_isolation(),
+        }
     }
 
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
@@ -579,11 +553,8 @@ impl FloodState {
             }
         }
         if self.harm() == HarmLevel::None {
-            let size =
-                CAP_SHARE_MIN / 2.0 * load * self.flows.local_share() / self.held_back() as f32;
-            for cap in self.caps.values_mut().filter(|cap| cap.is_in_use()) {
-                cap.relax(size);
-            }
+            self.caps
+                .relax(CAP_SHARE_MIN / 2.0 * load * self.flows.local_share());
         }
     }
 
@@ -592,35 +563,32 @@ impl FloodState {
             let flows = self
                 .flows
                 .iter()
-                .filter(|(id, _)| self.is_capped(*id) == is_capped);
+                .filter(|(id, _)| self.caps.is_capped(*id) == is_capped);
             flows.map(|(_, flow)| flow.current.actual.busy).sum()
         };
         self.held_back() > 0
             && !self.isolation.is_active()
-            && self
-                .caps
-                .values()
-                .filter(|cap| cap.is_in_use())
-                .all(FloodCap::is_at_minimum)
+            && self.caps.in_use().all(|(_, cap)| cap.is_at_minimum())
             && !self.has_backlog()
             && 4.0 * busy(true) <= busy(false)
     }
 
     fn review_caps(&mut self, seconds: f32, others: &BTreeMap<UrlId, Demand>) {
-        if self.caps.is_empty() {
+        if self.caps.iter().next().is_none() {
             return;
         }
         let harm = self.harm();
         let share = self.flows.local_share();
-        for (source, mut cap) in self.caps.clone() {
-            let flows = self
-                .flows
-                .iter()
-                .filter(|(id, _)| self.counts_for(*id, source));
-            let recent: Demand = flows.clone().map(|(_, flow)| flow.recent).sum();
-            let current: Demand = flows.clone().map(|(_, flow)| flow.current).sum();
+        let current = self.others(|flow| flow.current);
+        let pages = PageTimes::new(others.values().copied().zip(current.values().copied()));
+        if harm == HarmLevel::None && pages.are_calm() {
+            self.backlog_end_micros = 0;
+        }
+        for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {
+            let recent = self.demand(source, |flow| flow.recent);
+            let current = self.demand(source, |flow| flow.current);
             // Its waiting requests must not all be released at once.
-            let waiting: u32 = flows.map(|(_, flow)| flow.waiting).sum();
+            let waiting: u32 = self.flows_of(source).map(|flow| flow.waiting).sum();
             let backlog = 2.0 * waiting as f32 / share / recent.usual.arrived.max(f32::EPSILON);
             let quickest = others
                 .iter()
@@ -639,21 +607,15 @@ impl FloodState {
                 growth: backlog
                     .max(recent.growth() / quickest.map_or(1.0, Demand::certain_growth).max(1.0)),
                 cost: quickest.map_or(1.0, |others| cost_factor(recent, others)),
-                is_slower: is_slower(recent),
+                recent,
                 has_left: recent.actual.present() + waiting as f32 / share < CHANCE,
-                is_cleared: self.isolation.clears(
-                    current.actual,
-                    recent.usual,
-                    self.isolated().count() == 1,
-                ),
+                pages,
                 usual_load: recent.usual.busy / RECENT * share,
                 load: current.actual.busy / CURRENT,
                 request_time: latest.busy / latest.ended.max(f32::EPSILON),
-                usual_time: recent.usual.mean_time(),
-                gap: RECENT / (recent.actual.ended + 0.5),
                 random: super::random_share(self.arrived_micros),
             });
-            self.caps.insert(source, cap);
+            self.caps.set(source, cap);
         }
     }
 
@@ -689,15 +651,27 @@ impl FloodState {
         let others = self
             .flows
             .iter()
-            .filter(|(id, flow)| !self.is_capped(*id) && !is_surging_client(*id, flow.recent));
+            .filter(|(id, flow)| !self.caps.is_capped(*id) && !is_surging_client(*id, flow.recent));
         by_url(others.map(|(id, flow)| (id, period(flow))))
     }
 
-    /// A client with a cap of its own does not count for its URL class.
-    fn counts_for(&self, id: CountedFlowId, source: FloodSource) -> bool {
-        id.sources()
-            .find(|own| *own == source || self.has_cap(*own))
-            == Some(source)
+    /// Returns the flows that count against the cap of a `source`.
+    fn flows_of(&self, source: FloodSource) -> impl Iterator<Item = &CountedFlow> {
+        let flows = self.flows.iter();
+        flows.filter_map(move |(id, flow)| self.caps.counts_for(id, source).then_some(flow))
+    }
+
+    fn demand(&self, source: FloodSource, period: fn(&CountedFlow) -> Demand) -> Demand {
+        self.flows_of(source).map(period).sum()
+    }
+
+    /// Returns the requests in flight for a URL class that count against the caps of their clients
+    /// instead. The queue counts them for both, so they would take the slots of their victims.
+    fn exempt(&self, source: FloodSource) -> u32 {
+        let flows = self.flows.iter();
+        let flows =
+            flows.filter(|(id, _)| id.is_from(source) && !self.caps.counts_for(*id, source));
+        flows.map(|(_, flow)| flow.in_flight).sum()
     }
 
     /// If not, it may have begun in the middle of an incident. Some groups are never calm.
@@ -705,35 +679,8 @@ impl FloodState {
         self.calm_total >= 2.0 * RECENT || self.age > 4.0 * USUAL_MEMORY
     }
 
-    fn isolated(&self) -> impl Iterator<Item = (&FloodSource, &FloodCap)> {
-        self.caps
-            .iter()
-            .filter(|(_, cap)| cap.is_isolated() && cap.is_enforced())
-    }
-
-    fn capped_clients(&self) -> Vec<u16> {
-        let capped = self.caps.keys().filter(|source| self.has_cap(**source));
-        capped.filter_map(|source| source.client()).collect()
-    }
-
-    fn is_lifting(&self) -> bool {
-        self.caps.values().any(FloodCap::is_lifting)
-    }
-
     fn has_backlog(&self) -> bool {
         self.now_micros < self.backlog_end_micros
-    }
-
-    fn has_floods(&self) -> bool {
-        self.caps.values().any(FloodCap::is_enforced)
-    }
-
-    fn has_cap(&self, source: FloodSource) -> bool {
-        self.caps.get(&source).is_some_and(FloodCap::is_enforced)
-    }
-
-    fn is_capped(&self, id: CountedFlowId) -> bool {
-        id.sources().any(|source| self.has_cap(source))
     }
 
     fn seconds_since(&self, micros: u64) -> f32 {

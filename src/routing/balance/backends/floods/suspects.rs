@@ -73,7 +73,7 @@ pub(super) fn find(
         .min_by(|one, other| one.price().total_cmp(&other.price()))
 }
 
-/// Returns the new clients that account for most requests of a URL class .
+/// Returns the new clients that account for most requests of a URL class.
 pub(super) fn flooding_clients(flows: &[(CountedFlowId, Demand)], url: UrlId) -> Vec<FloodSource> {
     let total = |source| -> Demand {
         flows
@@ -152,7 +152,8 @@ impl Suspect {
         }
         let growth = own.certain_growth() / crowd_growth(others.into_iter());
         // A client that waits for its responses sends fewer requests when they turn costly.
-        let factor = growth.max(0.8) * cost_factor(own, victims);
+        let cost = cost_factor(own, victims).min(cost_among_peers(source, own, flows));
+        let factor = growth.max(0.8) * cost;
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
         } else if has_lasted && is_dominant(own, victims) {
@@ -173,6 +174,21 @@ impl Suspect {
 
     fn price(&self) -> f32 {
         (self.usual_requests + 0.1) / self.excess
+    }
+}
+
+/// Returns the [`cost_factor`] of a client against the other clients of its URL classes. If those
+/// have turned costly too, the class needs the cap.
+fn cost_among_peers(source: FloodSource, own: Demand, flows: &[(CountedFlowId, Demand)]) -> f32 {
+    let urls = by_url(flows.iter().copied().filter(|(id, _)| id.is_from(source)));
+    let peers = flows
+        .iter()
+        .filter(|(id, _)| urls.contains_key(&id.url) && !id.is_from(source));
+    let peers: Demand = peers.map(|(_, demand)| *demand).sum();
+    if peers.is_established() && peers.actual.busy > own.actual.busy {
+        cost_factor(own, peers)
+    } else {
+        f32::INFINITY
     }
 }
 
@@ -219,5 +235,7 @@ fn is_dominant(own: Demand, victims: Demand) -> bool {
         share > 1.0 && own.actual.mean_time() > FLOOD_FACTOR * victims.actual.time_bound();
     // Long polls take no longer in an overload.
     let is_delayed = own.has_settled() && is_slower(own);
-    victims.actual.lost_share() > 0.5 && is_heavy && is_delayed
+    // With a hash, a flood may fill only one backend.
+    let lost_share_min = if share > FAR_MORE { 0.2 } else { 0.5 };
+    victims.actual.lost_share() > lost_share_min && is_heavy && is_delayed
 }

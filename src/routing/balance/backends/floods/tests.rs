@@ -45,7 +45,6 @@ impl SteadyRequests {
             usual: Some(Duration::from_micros(TICK_MICROS)),
             is_prompt: true,
             is_mostly_left: false,
-            is_limited: false,
             rate: self.usual_rate,
         }
     }
@@ -150,7 +149,7 @@ fn only_a_new_node_adopts_the_caps_of_another() {
     for (seconds, expected) in [(2, &[FLOODER][..]), (30, &[])] {
         let mut node = ObservingNode::default();
         node.run(seconds, &[PAGES]);
-        node.state.add_reports(&reports, true);
+        node.state.add_reports(&reports, FloodAlert::Trouble);
         assert_eq!(node.capped(), expected);
     }
 }
@@ -226,7 +225,8 @@ fn reports_with_any_counts_keep_the_caps_few_and_finite() {
             usual: counts(url / 4),
         }
     });
-    node.state.add_reports(&reports.collect::<Vec<_>>(), true);
+    node.state
+        .add_reports(&reports.collect::<Vec<_>>(), FloodAlert::Trouble);
     node.run(1, &[PAGES]);
     assert!(node.capped().len() <= 64);
     assert!(node.state.caps().all(|(_, cap)| cap.size().is_finite()));

@@ -31,8 +31,6 @@ pub(super) struct KnownClass {
     /// True if working backends respond promptly to nearly all of its requests.
     pub(super) is_prompt: bool,
     pub(super) is_mostly_left: bool,
-    /// True while the adaptive limit applies to it.
-    pub(super) is_limited: bool,
     /// Its requests in a second.
     pub(super) rate: Option<f32>,
 }
@@ -61,6 +59,13 @@ enum Slowdown {
     Accepted(RequestCounts),
 }
 
+/// Reports whether the time of these `requests` is within a `range` of multiples of an `earlier`
+/// one. The fewer responses there are, the less their time shows.
+fn is_within(range: Range<f32>, requests: RequestCounts, earlier: f32) -> bool {
+    let noise = 1.0 + 1.5 / (requests.responses + 1.0);
+    (range.start / noise..range.end * noise).contains(&(requests.mean_time() / earlier))
+}
+
 impl UrlTimes {
     pub(super) fn new(known: KnownClass) -> UrlTimes {
         UrlTimes {
@@ -81,10 +86,6 @@ impl UrlTimes {
 
     pub(super) fn class(&self) -> UrlClass {
         self.known.class
-    }
-
-    pub(super) fn is_limited(&self) -> bool {
-        self.known.is_limited
     }
 
     pub(super) fn usual(&self) -> Option<f32> {
@@ -152,8 +153,9 @@ impl UrlTimes {
 
     /// Lets these `seconds` pass. `age` is the time for which the group has been observed.
     pub(super) fn review(&mut self, recent: RequestCounts, seconds: f32, is_usual: bool, age: f32) {
+        // While its requests are late, the history may see only the cache hits among them.
         if let (Some(usual), Some(latest)) = (&mut self.usual, self.known.usual)
-            && (is_usual || latest.as_secs_f32() < *usual)
+            && (is_usual || latest.as_secs_f32() < *usual && recent.late_share() < 0.5)
         {
             *usual +=
                 (latest.as_secs_f32() - *usual) * (seconds / USUAL_MEMORY.min(age / 4.0)).min(1.0);
@@ -163,7 +165,7 @@ impl UrlTimes {
             Slowdown::Accepted(known) => {
                 let is_due =
                     self.lasted > self.retest_after && recent.lost > 0.3 * recent.responses;
-                let is_same = SAME_SLOWDOWN.contains(&(recent.mean_time() / known.mean_time()))
+                let is_same = is_within(SAME_SLOWDOWN, recent, known.mean_time())
                     && recent.lost <= tolerated(known.lost_share(), 0.1, recent.judged) + CHANCE;
                 if is_due || !is_same {
                     self.slowdown = Slowdown::None;
@@ -180,7 +182,7 @@ impl UrlTimes {
         let time = recent.mean_time();
         self.slowdown = match self.slowdown {
             Slowdown::Accepted(_) => return,
-            Slowdown::Suspected(earlier) if STEADY.contains(&(time / earlier)) => {
+            Slowdown::Suspected(earlier) if is_within(STEADY, recent, earlier) => {
                 // Few responses can be late by chance, and there is no hurry while nobody is lost.
                 let margin = if recent.lost < CHANCE {
                     RECENT * STEADY_RESPONSES / recent.responses.max(RECENT)
