@@ -367,7 +367,13 @@ impl AutoLimit {
             if !state.record(sample) {
                 self.calm_micros.store(now_micros, Relaxed);
             }
-            if group.has_auto_limit() {
+            // Stopping a flood ends its delay sooner than holding back everyone.
+            let is_left_to_floods = state.active().is_none()
+                && self
+                    .floods
+                    .get()
+                    .is_some_and(|floods| floods.is_adjusting());
+            if group.has_auto_limit() && !is_left_to_floods {
                 state.act(sample, group);
             }
         });

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use super::counts::{CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
+use super::isolation::Verdict;
 use super::suspects::{FLOOD_FACTOR, FloodKind, is_slower};
 use crate::backends::attempt::AbandonedWork;
 
@@ -38,8 +39,9 @@ const QUEUE_SLOWNESS: f32 = 1.4;
 const WORK_TIME_MAX: f32 = 0.4;
 const TRUST_MIN: f32 = 0.4;
 
-/// The cap of a cleared source grows by this share in a second.
+/// The cap of a cleared source grows by this share in a second. On probation it begins far lower.
 const LIFT_RATE: f32 = 0.1;
+const PROBATION_RATE: f32 = 0.25;
 
 /// Longer requests count with this time, because they may be long polls.
 const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
@@ -101,6 +103,8 @@ pub(super) struct FloodCap {
     debt: f32,
     since_wait: f32,
     since_decrease: f32,
+    /// The time since it was last open and more than small, or since its source was cleared.
+    since_open: f32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +114,8 @@ enum CapState {
     Open,
     /// Its source was a victim. The cap only keeps its waiting requests from being sent at once.
     Lifting,
+    /// The same, but it may consist of long polls that have turned into work.
+    Probation,
     /// Its source behaves as usual again, so the cap has no effect.
     Dormant,
 }
@@ -157,21 +163,21 @@ impl CapReview {
 }
 
 impl PageTimes {
-    /// Takes the recent and the current requests of each URL class.
-    pub(super) fn new(urls: impl Iterator<Item = (Demand, Demand)> + Clone) -> PageTimes {
+    /// Takes the recent and the current requests of each URL class, and its time without a queue.
+    pub(super) fn new(urls: impl Iterator<Item = (Demand, Demand, f32)> + Clone) -> PageTimes {
         let pages =
-            urls.filter(|(url, _)| url.is_established() && url.usual.mean_time() < LONG_POLL_TIME);
+            urls.filter(|(url, ..)| url.is_established() && url.usual.mean_time() < LONG_POLL_TIME);
         let rate: f32 = pages
             .clone()
-            .map(|(url, _)| url.actual.arrived / RECENT)
+            .map(|(url, ..)| url.actual.arrived / RECENT)
             .sum();
         // The fewer the current requests are, the more the earlier ones count.
         let weight = (3.0 / rate).powi(2).min(1.0);
         let (mut time, mut usual_time, mut longest) = (0.01, 0.01, 0.0f32);
-        for (recent, mut latest) in pages {
+        for (recent, mut latest, base_time) in pages {
             latest += recent * weight;
             time += latest.actual.arrived * latest.actual.mean_time();
-            usual_time += latest.actual.arrived * recent.usual.mean_time();
+            usual_time += latest.actual.arrived * base_time;
             longest = longest.max(recent.usual.mean_time());
         }
         PageTimes {
@@ -206,6 +212,7 @@ impl FloodCap {
             debt: 0.0,
             since_wait: 0.0,
             since_decrease: 0.0,
+            since_open: MEMORY,
         }
     }
 
@@ -232,11 +239,16 @@ impl FloodCap {
     }
 
     pub(super) fn is_lifting(&self) -> bool {
-        self.state == CapState::Lifting
+        matches!(self.state, CapState::Lifting | CapState::Probation)
     }
 
     pub(super) fn is_in_use(&self) -> bool {
         self.is_enforced() && self.since_wait < IN_USE
+    }
+
+    /// Reports whether it has lately had room to grow too far.
+    pub(super) fn was_open(&self) -> bool {
+        self.since_open < IN_USE
     }
 
     pub(super) fn is_forgotten(&self) -> bool {
@@ -251,7 +263,7 @@ impl FloodCap {
         match self.state {
             CapState::Stopped if self.is_isolated() => self.floor + self.extra_min,
             CapState::Stopped => self.floor.floor(),
-            CapState::Open | CapState::Lifting | CapState::Dormant => self.floor + self.extra,
+            _ => self.floor + self.extra,
         }
     }
 
@@ -287,17 +299,28 @@ impl FloodCap {
     }
 
     /// Begins to lift it, because its source was a victim.
-    pub(super) fn clear(&mut self) {
-        self.state = CapState::Lifting;
+    pub(super) fn clear(&mut self, verdict: Verdict) {
+        self.state = match verdict {
+            Verdict::Victim => CapState::Lifting,
+            Verdict::Doubtful => CapState::Probation,
+        };
+        self.since_open = 0.0;
     }
 
     pub(super) fn review(&mut self, review: CapReview) {
+        self.since_open += review.seconds;
+        if self.state == CapState::Probation {
+            return self.try_out(review);
+        }
         if self.is_lifting() {
             return self.lift(review);
         }
         let was_stopped = self.state == CapState::Stopped;
         self.state = self.next_state(review);
         self.since_decrease += review.seconds;
+        if self.state == CapState::Open && !self.is_small() {
+            self.since_open = 0.0;
+        }
         // The backends had coped with its usual load, unless that consisted of long polls.
         if review.harm == HarmLevel::None
             && self.history == CapHistory::Untried
@@ -340,6 +363,28 @@ impl FloodCap {
         }
     }
 
+    /// Lets it grow until it is not needed, or until the source fills the backends again.
+    fn try_out(&mut self, review: CapReview) {
+        self.debt = 0.0;
+        if self.since_wait < CURRENT {
+            self.extra += (self.size() + 0.5) * PROBATION_RATE * review.seconds;
+        }
+        // The other pages need a while to recover from the isolation.
+        let is_queued = review.request_time > 1.6 * review.usual_time().min(REQUEST_TIME_MAX)
+            || self.since_open > RECENT && review.pages.slowness > 2.0 * QUEUE_SLOWNESS;
+        if self.since_wait > CURRENT && !review.is_held() && !is_queued {
+            self.state = CapState::Dormant;
+        } else if is_queued && self.since_open > CURRENT || self.since_open > ROUND_MAX {
+            self.kind = FloodKind::Dominant;
+            self.state = CapState::Stopped;
+            self.history = CapHistory::HarmfulAt(self.extra);
+            self.extra = (self.extra / 4.0).max(self.extra_min);
+            self.trust = 0.0;
+            self.floor = 0.0;
+            self.since_decrease = 0.0;
+        }
+    }
+
     fn lift(&mut self, review: CapReview) {
         self.debt = 0.0;
         self.floor = review.usual_load;
@@ -362,7 +407,7 @@ impl FloodCap {
             || self.kind == FloodKind::Dominant
             || review.usual_time() >= POLL_TIME;
         let is_unclear = self.is_isolated()
-            && (review.harm == HarmLevel::Losses || self.is_in_use() || review.is_held());
+            && (review.harm > HarmLevel::None || self.is_in_use() || review.is_held());
         let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
             || may_be_costly
             || is_unclear
@@ -385,8 +430,10 @@ impl FloodCap {
         let is_delayed = review.pages.slowness > QUEUE_SLOWNESS;
         let quick = review.pages.lag.max(round.min(SHORT_ROUND));
         let cautious = round * CAUTION;
-        // If it behaves as usual, the harm may have had another cause.
-        let is_suspect = self.kind == FloodKind::Changed || is_slower(review.recent);
+        // If it behaves as usual, the harm may have had another cause. Polls do not show that.
+        let is_suspect = self.kind == FloodKind::Changed
+            || is_slower(review.recent)
+            || review.usual_time() >= POLL_TIME;
         let time = match self.history {
             CapHistory::InVain if review.cost < FLOOD_FACTOR => round.min(SHORT_ROUND),
             CapHistory::HarmfulAt(size) if is_delayed && self.extra > DECREASE * size => return,

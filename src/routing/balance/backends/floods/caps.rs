@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cap::FloodCap;
 use super::flows::{CountedFlowId, FloodSource};
+use super::isolation::Verdict;
 use super::suspects::FloodKind;
 
 pub(super) const CAPS_MAX: usize = 64;
@@ -89,9 +90,9 @@ impl FloodCaps {
     }
 
     /// Lifts the caps of the `cleared` sources.
-    pub(super) fn lift(&mut self, cleared: &[FloodSource]) {
-        for source in cleared {
-            self.0.entry(*source).and_modify(FloodCap::clear);
+    pub(super) fn lift(&mut self, cleared: &[(FloodSource, Verdict)]) {
+        for (source, verdict) in cleared {
+            self.0.entry(*source).and_modify(|cap| cap.clear(*verdict));
         }
     }
 

@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
+use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::suspects::{FLOOD_FACTOR, SHARE_MIN, is_slower};
-use super::url_times::{SAME_SLOWDOWN, STEADY};
+use super::url_times::SAME_SLOWDOWN;
 
 /// It begins once this share of the clients is lost, so that it costs little in a slowdown. It
 /// needs fewer in a proved queue, and more while a known flood may have left a backlog.
@@ -42,6 +42,14 @@ pub(super) struct IsolatedSource {
     pub(super) current: Demand,
 }
 
+/// What an isolation has found about a source that takes its usual time again.
+#[derive(Clone, Copy)]
+pub(super) enum Verdict {
+    Victim,
+    /// It is slow and large enough to fill the backends if its requests have turned into work.
+    Doubtful,
+}
+
 #[derive(Default)]
 pub(super) struct Isolation {
     phase: IsolationPhase,
@@ -60,8 +68,7 @@ pub(super) struct Isolation {
 enum IsolationPhase {
     #[default]
     Off,
-    /// Requests took this long when it began.
-    Active(f32),
+    Active,
     /// Requests have taken this long without a queue.
     Failed(f32),
 }
@@ -76,11 +83,27 @@ impl IsolatedSource {
     /// Returns the requests that it would have in flight without a cap.
     fn demand(&self) -> f32 {
         let time = self.time().min(self.recent.actual.mean_time());
-        self.recent.actual.arrived / RECENT * time
+        self.recent.actual.arrived / RECENT * time.max(self.recent.usual.mean_time())
+    }
+
+    fn is_work(&self) -> bool {
+        self.recent.usual.mean_time() < LONG_POLL_TIME
+    }
+
+    fn is_culprit(&self) -> bool {
+        self.is_costly() && is_slower(self.recent) && !self.was_quick()
     }
 
     fn is_costly(&self) -> bool {
         self.time() > FLOOD_FACTOR * self.recent.usual.mean_time() + NOISE
+    }
+
+    /// Like [`is_quick`](Self::is_quick), for a source with too few current requests.
+    fn was_quick(&self) -> bool {
+        let Demand { actual, usual } = self.recent;
+        let slowness = actual.response_time / actual.responses / usual.mean_time();
+        actual.responses > 0.5 * actual.ended.max(1.0)
+            && (FLOOD_FACTOR.recip()..FLOOD_FACTOR).contains(&slowness)
     }
 
     /// Reports whether its current requests take their usual time.
@@ -89,7 +112,8 @@ impl IsolatedSource {
         let has_changed = usual.mean_time() >= POLL_TIME
             && (usual.left_share() > 0.5 || FLOOD_FACTOR * self.time() < usual.mean_time());
         // After an upgrade, its usual responses may count as cache hits.
-        let is_instant = current.ended > 2.0 * CHANCE && self.time() < NOISE;
+        let is_instant =
+            current.ended > 2.0 * CHANCE && current.left < current.ended && self.time() < NOISE;
         !has_changed && (is_instant || current.responses > 0.8 && !self.is_costly())
     }
 }
@@ -119,7 +143,7 @@ impl Isolation {
     }
 
     pub(super) fn is_active(&self) -> bool {
-        matches!(self.phase, IsolationPhase::Active(_))
+        matches!(self.phase, IsolationPhase::Active)
     }
 
     pub(super) fn advance(&mut self, seconds: f32, is_alert: bool) {
@@ -155,65 +179,72 @@ impl Isolation {
             }
             self.invited_for = 0.0;
             self.count += 1;
-            self.enter(IsolationPhase::Active(delayed.actual.mean_time()));
+            self.enter(IsolationPhase::Active);
         }
         sources.into_keys().collect()
     }
 
     /// Continues the isolation of a previous process.
     pub(super) fn resume(&mut self) {
-        self.enter(IsolationPhase::Active(0.0));
+        self.enter(IsolationPhase::Active);
     }
 
-    /// Returns the `isolated` sources that have turned out to be victims, or `None` if the backends
+    /// Returns the `isolated` sources that take their usual time again, or `None` if the backends
     /// have become slower for all of them.
     pub(super) fn review(
         &mut self,
         isolated: &[IsolatedSource],
         may_have_backlog: bool,
-    ) -> Option<Vec<FloodSource>> {
-        let is_drained = self.is_drained(isolated, may_have_backlog);
-        // Long polls that have turned into work need not take any longer. So a slow source is
-        // cleared only if others explain the queue: by their size, or else by their cost.
-        let demand: f32 = isolated.iter().map(IsolatedSource::demand).sum();
-        let has_culprit = is_drained
-            && (self.is_active() || self.lasted < 3.0 * RECENT)
-            && isolated.iter().any(IsolatedSource::is_costly);
-        let is_cleared = |own: &&IsolatedSource| {
-            let usual = own.recent.usual.mean_time();
-            let is_minor = usual < LONG_POLL_TIME && demand > 2.0 * own.demand();
-            own.is_quick() && (usual < POLL_TIME || is_minor || has_culprit)
+    ) -> Option<Vec<(FloodSource, Verdict)>> {
+        let recent: Demand = isolated.iter().map(|own| own.recent).sum();
+        let delays = isolated.iter().map(|own| own.recent.delay());
+        let time = delays.fold(recent.actual.mean_time(), f32::max);
+        // Requests that wait behind a backlog take longer than the isolation has lasted.
+        let has_lasted =
+            self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();
+        let is_drained = if self.is_active() {
+            has_lasted
+        } else {
+            (RECENT..3.0 * RECENT).contains(&self.lasted)
         };
-        let cleared: Vec<_> = isolated.iter().filter(is_cleared).collect();
+        let verdicts = isolated
+            .iter()
+            .filter_map(|own| Some((own.source, self.judge(own, isolated, is_drained)?)));
+        let cleared: Vec<_> = verdicts.collect();
         if self.is_active() && (!cleared.is_empty() || isolated.is_empty()) {
             self.enter(IsolationPhase::Off);
-        } else if self.is_active() && is_drained {
-            let recent: Demand = isolated.iter().map(|own| own.recent).sum();
+        } else if self.is_active() && has_lasted && !may_have_backlog {
             self.enter(IsolationPhase::Failed(recent.actual.mean_time()));
             return None;
         }
-        Some(cleared.iter().map(|own| own.source).collect())
+        Some(cleared)
     }
 
-    /// Reports whether the requests of the isolated sources no longer wait behind a backlog. One
-    /// that weir no longer sees counts until the delay has shrunk.
-    fn is_drained(&self, isolated: &[IsolatedSource], may_have_backlog: bool) -> bool {
-        let IsolationPhase::Active(first) = self.phase else {
-            return self.lasted > RECENT;
-        };
-        let recent: Demand = isolated.iter().map(|own| own.recent).sum();
-        let current: Demand = isolated.iter().map(|own| own.current).sum();
-        let delays = isolated.iter().map(|own| own.recent.delay());
-        let time = delays.fold(recent.actual.mean_time(), f32::max);
-        let response_time = |counts: RequestCounts| counts.response_time / counts.responses;
-        let has_shrunk = current.actual.responses > 0.8
-            && response_time(current.actual) < SAME_SLOWDOWN.start * first;
-        let is_shrinking =
-            response_time(current.actual) < STEADY.start * response_time(recent.actual);
-        // Requests that wait behind a backlog take longer than the isolation has lasted.
-        let is_over =
-            self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();
-        is_over && !is_shrinking && (has_shrunk || !may_have_backlog)
+    /// Long polls that have turned into work need not take any longer. So a slow source is cleared
+    /// only if other `isolated` sources explain the queue, by their size or by their cost.
+    fn judge(
+        &self,
+        own: &IsolatedSource,
+        isolated: &[IsolatedSource],
+        is_drained: bool,
+    ) -> Option<Verdict> {
+        if !(own.is_quick() || is_drained && own.was_quick()) {
+            return None;
+        }
+        let others = isolated.iter().filter(|other| other.source != own.source);
+        let is_larger = |other: &IsolatedSource| other.demand() > own.demand();
+        let mut work = others.clone().filter(|other| other.is_work());
+        // A backlog inflates the others, which has misled the previous isolation if there was one.
+        let is_minor = self.count <= 1
+            && work.clone().map(IsolatedSource::demand).sum::<f32>() > 1.5 * own.demand()
+            || is_drained && work.any(is_larger);
+        if own.recent.usual.mean_time() < POLL_TIME || own.is_work() && is_minor {
+            return Some(Verdict::Victim);
+        }
+        let is_explained = others
+            .clone()
+            .any(|other| is_larger(other) || other.is_culprit());
+        (is_drained && is_explained).then_some(Verdict::Doubtful)
     }
 
     fn is_due(&self, delayed: Demand) -> bool {
@@ -267,8 +298,11 @@ fn delayed_sources(flows: &[(CountedFlowId, Demand)]) -> BTreeMap<FloodSource, D
         }
     }
     let is_busy = |own: &Demand| {
-        own.usual.arrived > CHANCE.max(SHARE_MIN * all.usual.arrived)
-            && own.actual.busy > SHARE_MIN * all.actual.busy
+        let has_many = own.usual.arrived > SHARE_MIN * all.usual.arrived
+            && own.actual.busy > SHARE_MIN * all.actual.busy;
+        // A few costly requests may hide among the pages of their class.
+        let is_heavy = own.usual.busy > 3.0 * SHARE_MIN * all.usual.busy;
+        own.usual.arrived > CHANCE && (has_many || is_heavy)
     };
     let mut sources = BTreeMap::<FloodSource, Demand>::new();
     for (id, demand) in flows {

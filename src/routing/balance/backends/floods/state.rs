@@ -9,7 +9,7 @@ use weir_base::key_load::{DemandReport, FloodAlert};
 
 use super::cap::{CapReview, FloodCap, HarmLevel, PageTimes};
 use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
-use super::counts::{CHANCE, CURRENT, Demand, RECENT, merge_quiet};
+use super::counts::{CHANCE, CURRENT, Demand, POLL_TIME, RECENT, merge_quiet};
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
@@ -102,6 +102,11 @@ impl FloodState {
         } else {
             FloodAlert::None
         }
+    }
+
+    /// Reports whether a delay may only mean that a cap has grown too far.
+    pub(super) fn is_adjusting(&self) -> bool {
+        self.caps.in_use().any(|(_, cap)| cap.was_open())
     }
 
     pub(super) fn note_proved_queue(&mut self) {
@@ -391,7 +396,7 @@ impl FloodState {
         }
         for (url, times) in &mut self.urls {
             let recent = others.get(url).copied().unwrap_or_default();
-            times.review(recent.actual, seconds, is_usual, self.age);
+            times.review(recent, seconds, is_usual, self.age);
         }
     }
 
@@ -559,18 +564,19 @@ impl FloodState {
     }
 
     fn have_floods_left(&self) -> bool {
-        let busy = |is_capped| -> f32 {
-            let flows = self
-                .flows
-                .iter()
-                .filter(|(id, _)| self.caps.is_capped(*id) == is_capped);
-            flows.map(|(_, flow)| flow.current.actual.busy).sum()
+        let current = |is_capped| -> Demand {
+            let flows = self.flows.iter();
+            let flows = flows.filter(|(id, _)| self.caps.is_capped(*id) == is_capped);
+            flows.map(|(_, flow)| flow.current).sum()
         };
+        let (floods, others) = (current(true), current(false));
+        // A cap leaves its source the usual requests.
+        let usual = floods.usual.busy.min(floods.usual.arrived * POLL_TIME);
         self.held_back() > 0
             && !self.isolation.is_active()
             && self.caps.in_use().all(|(_, cap)| cap.is_at_minimum())
             && !self.has_backlog()
-            && 4.0 * busy(true) <= busy(false)
+            && 4.0 * (floods.actual.busy - 1.5 * usual) <= others.actual.busy
     }
 
     fn review_caps(&mut self, seconds: f32, others: &BTreeMap<UrlId, Demand>) {
@@ -580,7 +586,9 @@ impl FloodState {
         let harm = self.harm();
         let share = self.flows.local_share();
         let current = self.others(|flow| flow.current);
-        let pages = PageTimes::new(others.values().copied().zip(current.values().copied()));
+        let pages = PageTimes::new(others.iter().filter_map(|(url, recent)| {
+            Some((*recent, current[url], self.urls.get(url)?.base_time()?))
+        }));
         if harm == HarmLevel::None && pages.are_calm() {
             self.backlog_end_micros = 0;
         }

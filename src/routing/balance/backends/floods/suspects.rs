@@ -60,7 +60,9 @@ pub(super) fn find(
     }
     let suspects: Vec<_> = sources
         .into_iter()
-        .filter(|(source, own)| is_significant(*source, own.actual))
+        .filter(|(source, own)| {
+            is_significant(*source, own.actual) && stands_out(*source, *own, flows)
+        })
         .filter_map(|(source, own)| Suspect::examine(source, own, flows, has_lasted))
         .collect();
     let largest = suspects
@@ -152,8 +154,7 @@ impl Suspect {
         }
         let growth = own.certain_growth() / crowd_growth(others.into_iter());
         // A client that waits for its responses sends fewer requests when they turn costly.
-        let cost = cost_factor(own, victims).min(cost_among_peers(source, own, flows));
-        let factor = growth.max(0.8) * cost;
+        let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
         } else if has_lasted && is_dominant(own, victims) {
@@ -177,19 +178,17 @@ impl Suspect {
     }
 }
 
-/// Returns the [`cost_factor`] of a client against the other clients of its URL classes. If those
-/// have turned costly too, the class needs the cap.
-fn cost_among_peers(source: FloodSource, own: Demand, flows: &[(CountedFlowId, Demand)]) -> f32 {
-    let urls = by_url(flows.iter().copied().filter(|(id, _)| id.is_from(source)));
-    let peers = flows
-        .iter()
-        .filter(|(id, _)| urls.contains_key(&id.url) && !id.is_from(source));
-    let peers: Demand = peers.map(|(_, demand)| *demand).sum();
-    if peers.is_established() && peers.actual.busy > own.actual.busy {
-        cost_factor(own, peers)
-    } else {
-        f32::INFINITY
-    }
+/// Reports whether a source has a fair part of its URL classes. Otherwise it is one of many whose
+/// requests pile up, and its cap would only distract from the class.
+fn stands_out(source: FloodSource, own: Demand, flows: &[(CountedFlowId, Demand)]) -> bool {
+    let mut urls = by_url(flows.iter().copied());
+    urls.retain(|url, _| {
+        let mut own = flows.iter().filter(|(id, _)| id.is_from(source));
+        own.any(|(id, _)| id.url == *url)
+    });
+    let all: Demand = urls.into_values().sum();
+    own.actual.busy > SHARE_MIN * all.actual.busy
+        || own.actual.arrived > SHARE_MIN * all.actual.arrived
 }
 
 /// Among many clients, some have a few requests or long polls by chance.

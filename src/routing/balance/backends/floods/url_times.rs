@@ -4,8 +4,9 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::counts::{CHANCE, RECENT, RequestCounts, tolerated};
+use super::counts::{CHANCE, Demand, RECENT, RequestCounts, tolerated};
 use super::flows::{USUAL_MEMORY, UsualBound};
+use super::suspects::is_slower;
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::{UrlClass, late_after};
 
@@ -18,6 +19,9 @@ pub(super) const SAME_SLOWDOWN: Range<f32> = 0.6..1.5;
 
 /// A slowdown that loses many clients is tested again after this time, and then ever more rarely.
 const RETEST_AFTER: f32 = 60.0;
+
+/// The base time of a class rises by at most this share in a second.
+const BASE_DRIFT: f32 = 0.01;
 
 /// The fewest prompt responses in a row that show a recovery.
 const RECOVERY_MIN: f32 = 8.0;
@@ -43,6 +47,9 @@ pub(super) struct UrlTimes {
     usual: Option<f32>,
     /// The prompt responses on this node since the last late request, apart from floods.
     prompt_run: f32,
+    /// The least time that its requests have lately taken, but no less than usual. `None` unless it
+    /// has been late in this incident, because it may bypass the queue.
+    base_time: Option<f32>,
     slowdown: Slowdown,
     /// The time since `slowdown` has changed.
     lasted: f32,
@@ -73,6 +80,7 @@ impl UrlTimes {
             known,
             usual: None,
             prompt_run: 0.0,
+            base_time: None,
             slowdown: Slowdown::None,
             lasted: 0.0,
             retest_after: 0.0,
@@ -147,12 +155,24 @@ impl UrlTimes {
         self.prompt_run >= RECOVERY_MIN && self.prompt_run * current.late_share() > CHANCE + 1.0
     }
 
+    pub(super) fn base_time(&self) -> Option<f32> {
+        self.base_time
+    }
+
     pub(super) fn has_slowdown(&self) -> bool {
         matches!(self.slowdown, Slowdown::Accepted(_))
     }
 
     /// Lets these `seconds` pass. `age` is the time for which the group has been observed.
-    pub(super) fn review(&mut self, recent: RequestCounts, seconds: f32, is_usual: bool, age: f32) {
+    pub(super) fn review(&mut self, recent: Demand, seconds: f32, is_usual: bool, age: f32) {
+        let usual_time = recent.usual.mean_time();
+        let is_victim = recent.is_troubled(0.0) && is_slower(recent);
+        let base_time = self.base_time.or(is_victim.then_some(usual_time));
+        self.base_time = base_time.filter(|_| !is_usual).map(|time| {
+            let drifted = time * (1.0 + BASE_DRIFT * seconds);
+            drifted.min(recent.actual.mean_time()).max(usual_time)
+        });
+        let recent = recent.actual;
         // While its requests are late, the history may see only the cache hits among them.
         if let (Some(usual), Some(latest)) = (&mut self.usual, self.known.usual)
             && (is_usual || latest.as_secs_f32() < *usual && recent.late_share() < 0.5)
