@@ -105,6 +105,10 @@ pub(super) struct FloodCap {
     since_decrease: f32,
     /// The time since it was last open and more than small, or since its source was cleared.
     since_open: f32,
+    /// The least time that its requests have taken on probation.
+    probation_time: f32,
+    /// True if an isolation has succeeded without clearing its source.
+    is_confirmed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,6 +217,8 @@ impl FloodCap {
             since_wait: 0.0,
             since_decrease: 0.0,
             since_open: MEMORY,
+            probation_time: f32::INFINITY,
+            is_confirmed: false,
         }
     }
 
@@ -307,6 +313,15 @@ impl FloodCap {
         self.since_open = 0.0;
     }
 
+    /// Records that an isolation has found victims.
+    pub(super) fn confirm(&mut self) {
+        self.is_confirmed = true;
+    }
+
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.is_isolated() && !self.is_confirmed
+    }
+
     pub(super) fn review(&mut self, review: CapReview) {
         self.since_open += review.seconds;
         if self.state == CapState::Probation {
@@ -369,19 +384,18 @@ impl FloodCap {
         if self.since_wait < CURRENT {
             self.extra += (self.size() + 0.5) * PROBATION_RATE * review.seconds;
         }
+        self.probation_time = self.probation_time.min(review.request_time);
         // The other pages need a while to recover from the isolation.
-        let is_queued = review.request_time > 1.6 * review.usual_time().min(REQUEST_TIME_MAX)
+        let is_queued = review.request_time > 1.6 * self.probation_time.max(review.usual_time())
             || self.since_open > RECENT && review.pages.slowness > 2.0 * QUEUE_SLOWNESS;
         if self.since_wait > CURRENT && !review.is_held() && !is_queued {
             self.state = CapState::Dormant;
-        } else if is_queued && self.since_open > CURRENT || self.since_open > ROUND_MAX {
+        } else if is_queued && self.since_open > SHORT_ROUND || self.since_open > ROUND_MAX {
             self.kind = FloodKind::Dominant;
-            self.state = CapState::Stopped;
-            self.history = CapHistory::HarmfulAt(self.extra);
-            self.extra = (self.extra / 4.0).max(self.extra_min);
+            self.state = CapState::Open;
+            self.has_grown = true;
+            self.decrease(review.load);
             self.trust = 0.0;
-            self.floor = 0.0;
-            self.since_decrease = 0.0;
         }
     }
 

@@ -93,6 +93,7 @@ impl FloodCaps {
     pub(super) fn lift(&mut self, cleared: &[(FloodSource, Verdict)]) {
         for (source, verdict) in cleared {
             self.0.entry(*source).and_modify(|cap| cap.clear(*verdict));
+            self.0.values_mut().for_each(FloodCap::confirm);
         }
     }
 
@@ -104,8 +105,9 @@ impl FloodCaps {
         }
     }
 
+    /// Removes the caps of an isolation that has failed.
     pub(super) fn end_isolation(&mut self) {
-        self.0.retain(|_, cap| !cap.is_isolated());
+        self.0.retain(|_, cap| !cap.is_unconfirmed());
     }
 
     pub(super) fn remove_forgotten(&mut self) {

@@ -288,7 +288,10 @@ impl CountedFlows {
     pub(super) fn forget_unsettled(&mut self) {
         for (url, demand) in by_url(self.iter().map(|(id, flow)| (id, flow.recent))) {
             let is_work = demand.usual.mean_time() * 1e3 < POLL_MILLIS_MIN as f32;
-            if is_work && !demand.has_settled() && demand.actual.lost > CHANCE {
+            if is_work
+                && demand.usual.ended < 0.6 * demand.usual.arrived
+                && demand.actual.lost > CHANCE
+            {
                 self.forget_usual(FloodSource::Url(url));
             }
         }

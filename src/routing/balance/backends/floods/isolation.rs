@@ -9,10 +9,10 @@
 
 use std::collections::BTreeMap;
 
-use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
+use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::suspects::{FLOOD_FACTOR, SHARE_MIN, is_slower};
-use super::url_times::SAME_SLOWDOWN;
+use super::url_times::{SAME_SLOWDOWN, STEADY};
 
 /// It begins once this share of the clients is lost, so that it costs little in a slowdown. It
 /// needs fewer in a proved queue, and more while a known flood may have left a backlog.
@@ -57,6 +57,8 @@ pub(super) struct Isolation {
     lasted: f32,
     /// How often it has begun in this incident.
     count: i32,
+    /// The time since the responses of the isolated sources were last becoming quicker.
+    steady_for: f32,
     /// True if this node has begun it by itself.
     is_own: bool,
     /// For how much longer the invitation of another node counts, and the proof of a queue.
@@ -148,6 +150,7 @@ impl Isolation {
 
     pub(super) fn advance(&mut self, seconds: f32, is_alert: bool) {
         self.lasted += seconds;
+        self.steady_for += seconds;
         self.invited_for -= seconds;
         self.proved_for -= seconds;
         if !is_alert && self.lasted > 4.0 * RECENT {
@@ -164,8 +167,13 @@ impl Isolation {
         has_backlog: bool,
     ) -> Vec<FloodSource> {
         let sources = delayed_sources(flows);
-        if !self.is_active() {
-            let delayed: Demand = sources.values().copied().sum();
+        let delayed: Demand = sources.values().copied().sum();
+        if self.is_active() {
+            // The backends may only now begin to drain.
+            if !sources.is_empty() && self.lasted < 4.0 * RECENT {
+                self.steady_for = -RECENT;
+            }
+        } else {
             let lost_share = if has_backlog {
                 LOST_SHARE_IN_BACKLOG
             } else if self.has_proved_queue() {
@@ -202,18 +210,25 @@ impl Isolation {
         // Requests that wait behind a backlog take longer than the isolation has lasted.
         let has_lasted =
             self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();
-        let is_drained = if self.is_active() {
-            has_lasted
-        } else {
-            (RECENT..3.0 * RECENT).contains(&self.lasted)
-        };
-        let verdicts = isolated
-            .iter()
-            .filter_map(|own| Some((own.source, self.judge(own, isolated, is_drained)?)));
+        let current: Demand = isolated.iter().map(|own| own.current).sum();
+        let response_time = |counts: RequestCounts| counts.response_time / counts.responses;
+        if response_time(current.actual) < STEADY.start * response_time(recent.actual) {
+            self.steady_for = 0.0;
+        }
+        let is_over = has_lasted && self.steady_for > RECENT && !may_have_backlog;
+        let verdicts = isolated.iter().filter_map(|own| {
+            // A backlog alone can make long polls that have turned into work take their usual time.
+            let is_drained = match self.phase {
+                IsolationPhase::Active if own.is_work() => has_lasted,
+                IsolationPhase::Active => is_over,
+                _ => (RECENT..3.0 * RECENT).contains(&self.lasted),
+            };
+            Some((own.source, self.judge(own, isolated, is_drained)?))
+        });
         let cleared: Vec<_> = verdicts.collect();
         if self.is_active() && (!cleared.is_empty() || isolated.is_empty()) {
             self.enter(IsolationPhase::Off);
-        } else if self.is_active() && has_lasted && !may_have_backlog {
+        } else if self.is_active() && is_over {
             self.enter(IsolationPhase::Failed(recent.actual.mean_time()));
             return None;
         }
@@ -241,9 +256,13 @@ impl Isolation {
         if own.recent.usual.mean_time() < POLL_TIME || own.is_work() && is_minor {
             return Some(Verdict::Victim);
         }
+        // A slowdown delays all alike, but is harder to see in slow requests.
+        let is_culprit = |other: &IsolatedSource| {
+            other.is_culprit() && other.recent.delay() > FLOOD_FACTOR * own.recent.delay()
+        };
         let is_explained = others
             .clone()
-            .any(|other| is_larger(other) || other.is_culprit());
+            .any(|other| is_larger(other) || is_culprit(other));
         (is_drained && is_explained).then_some(Verdict::Doubtful)
     }
 

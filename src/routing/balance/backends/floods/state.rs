@@ -438,24 +438,24 @@ impl FloodState {
                 }
             }
             // The backlog of a known flood explains the losses for a while.
-            let time_min = if self.held_back() > 0 {
+            let others_time: f32 = flows.iter().map(|(_, flow)| flow.actual.busy).sum();
+            let is_explained = self.held_back() > 0
+                && (self.has_backlog() || capped_time > SHARE_MIN * others_time);
+            let time_min = if is_explained {
                 USUAL_MEMORY / 2.0
             } else {
                 RECENT
             };
-            let flood = suspects::find(&flows, capped_time, self.trouble.losing_for > time_min);
+            let has_lasted = self.trouble.losing_for > time_min;
+            let flood = suspects::find(&flows, capped_time, has_lasted);
             // With a hash, a backlog delays some requests far more than others.
             let flood = flood.filter(|flood| flood.has_grown || !self.has_backlog());
             // A URL that has not changed may be the victim.
             let is_doubtful = flood.is_none_or(|flood| {
                 flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))
             });
-            let may_isolate =
-                self.trouble.losing_for > RECENT && self.has_seen_calm() && !self.caps.is_lifting();
-            let others_time: f32 = flows.iter().map(|(_, flow)| flow.actual.busy).sum();
-            let is_explained = self.trouble.losing_for < time_min
-                && (self.has_backlog() || capped_time > SHARE_MIN * others_time);
-            let is_needed = is_doubtful && may_isolate && !is_explained;
+            let is_needed =
+                is_doubtful && has_lasted && self.has_seen_calm() && !self.caps.is_lifting();
             if self.isolation.is_active() || self.isolation.is_invited() || is_needed {
                 self.isolate(&flows);
             }

@@ -157,7 +157,7 @@ impl Suspect {
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
-        } else if has_lasted && is_dominant(own, victims) {
+        } else if has_lasted && is_dominant(source, own, victims) {
             FloodKind::Dominant
         } else {
             return None;
@@ -228,13 +228,17 @@ fn crowd_growth(urls: impl Iterator<Item = Demand>) -> f32 {
 }
 
 /// A flood counts as usual if it has grown slowly, or was there before the group had the key.
-fn is_dominant(own: Demand, victims: Demand) -> bool {
+fn is_dominant(source: FloodSource, own: Demand, victims: Demand) -> bool {
     let share = own.actual.busy / victims.actual.busy;
     let is_heavy =
         share > 1.0 && own.actual.mean_time() > FLOOD_FACTOR * victims.actual.time_bound();
     // Long polls take no longer in an overload.
     let is_delayed = own.has_settled() && is_slower(own);
-    // With a hash, a flood may fill only one backend.
-    let lost_share_min = if share > FAR_MORE { 0.2 } else { 0.5 };
+    // With a hash, one client fills only one backend.
+    let lost_share_min = if source.client().is_some() && share > FAR_MORE {
+        0.2
+    } else {
+        0.5
+    };
     victims.actual.lost_share() > lost_share_min && is_heavy && is_delayed
 }
