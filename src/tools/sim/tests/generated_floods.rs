@@ -419,3 +419,73 @@ fn limit_ends_if_the_traffic_is_usual_and_the_backends_stay_slower() {
         assert!(end.is_some_and(|end| end < 240.0), "seed {seed}: {end:?}");
     }
 }
+
+/// Returns the share of the pages that is served from 100 seconds after a `source` has changed its
+/// requests. The pages are for two URLs, and need a quarter of the workers.
+fn served_after_change(nodes: u32, workers: u32, source: &str, [before, after]: [&str; 2]) -> f64 {
+    let rate = f64::from(workers) / 8.0 / 0.2;
+    let scenario = load(&format!(
+        "warmup = '220s'\nduration = '80s'\nnodes.count = {nodes}\n{}\n\
+         backends = [{{ count = 2, capacity = {}, discipline = 'queue' }}]\n\
+         traffic = {{ rate = {rate}, patience = '2s', kind = [\n\
+         {{ name = 'page', url = 1, rate = {rate} }},\n\
+         {{ name = 'before', {source}, measured = false, lasts = '120s', {before} }},\n\
+         {{ name = 'after', {source}, measured = false, at = '120s', {after} }}] }}\n\
+         group.requests_max = 'auto'",
+        work(0.2, 0.3),
+        workers / 2,
+    ));
+    run(&scenario, &weir(&scenario, "adaptive"), 1).availability()
+}
+
+/// The adaptive limit served so many of the pages that no isolation began.
+#[test]
+#[ignore = "takes a while"]
+fn costly_client_is_isolated_although_the_limit_helps_a_little() {
+    let client = "url = 5, proxied = true, rate = 48, patience = '3s'";
+    let served = served_after_change(10, 24, client, [&work(0.05, 0.3), &work(1.0, 0.3)]);
+    assert!(served > 0.9, "{served}");
+}
+
+/// They took their usual time, so each isolation released them again.
+#[test]
+#[ignore = "takes a while"]
+fn long_polls_that_turn_into_work_stay_capped() {
+    for (nodes, poll, cost) in [(1, 10, 4), (3, 10, 4), (10, 2, 1)] {
+        let url = format!("url = 5, keys = 200, rate = {}", 24 / cost);
+        let before = format!("patience = '30s', poll = '{poll}s'");
+        let after = format!("patience = '300ms', {}", work(cost.into(), 0.3));
+        let served = served_after_change(nodes, 8, &url, [&before, &after]);
+        assert!(served > 0.9, "{nodes} nodes: {served}");
+    }
+}
+
+/// The requests of the client took the slots of the other users of its URL.
+#[test]
+#[ignore = "takes a while"]
+fn isolated_client_leaves_the_slots_of_its_url_to_the_others() {
+    let client = "url = 0, proxied = true, rate = 16, patience = '30s'";
+    let served = served_after_change(3, 8, client, ["poll = '2s'", &work(1.0, 0.3)]);
+    assert!(served > 0.9, "{served}");
+}
+
+/// The slower page looked like a queue, so the cap never grew to what the honest users needed.
+#[test]
+#[ignore = "takes a while"]
+fn cap_grows_after_a_flood_although_another_page_stays_slower() {
+    let api = "url = 5, keys = 200";
+    let scenario = load(&format!(
+        "warmup = '240s'\nduration = '60s'\n{}\n\
+         backends = [{{ count = 3, capacity = 4, discipline = 'sharing' }}]\n\
+         traffic = {{ rate = 4, patience = '5s', kind = [\n\
+         {{ name = 'page', url = 1, rate = 4 }},\n\
+         {{ name = 'api', {api}, rate = 9 }},\n\
+         {{ name = 'flood', {api}, rate = 90, at = '120s', lasts = '20s', measured = false }},\n\
+         {{ name = 'more', {api}, rate = 14, at = '140s' }}] }}\n\
+         failure = [{{ kind = 'delay', by = '240ms', share = 1.0, at = '130s', url = 1 }}]\n\
+         group.requests_max = 'auto'",
+        work(0.2, 0.3),
+    ));
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
+    assert!(served > 0.95, "{served}");
+}

@@ -59,6 +59,8 @@ pub(super) struct Isolation {
     count: i32,
     /// The time since the responses of the isolated sources were last becoming quicker.
     steady_for: f32,
+    /// The time since any of them was first quick again.
+    quick_for: Option<f32>,
     /// True if this node has begun it by itself.
     is_own: bool,
     /// For how much longer the invitation of another node counts, and the proof of a queue.
@@ -151,6 +153,7 @@ impl Isolation {
     pub(super) fn advance(&mut self, seconds: f32, is_alert: bool) {
         self.lasted += seconds;
         self.steady_for += seconds;
+        self.quick_for = self.quick_for.map(|time| time + seconds);
         self.invited_for -= seconds;
         self.proved_for -= seconds;
         if !is_alert && self.lasted > 4.0 * RECENT {
@@ -187,6 +190,7 @@ impl Isolation {
             }
             self.invited_for = 0.0;
             self.count += 1;
+            self.quick_for = None;
             self.enter(IsolationPhase::Active);
         }
         sources.into_keys().collect()
@@ -214,6 +218,9 @@ impl Isolation {
         let response_time = |counts: RequestCounts| counts.response_time / counts.responses;
         if response_time(current.actual) < STEADY.start * response_time(recent.actual) {
             self.steady_for = 0.0;
+        }
+        if isolated.iter().any(IsolatedSource::is_quick) {
+            self.quick_for.get_or_insert(0.0);
         }
         let is_over = has_lasted && self.steady_for > RECENT && !may_have_backlog;
         let verdicts = isolated.iter().filter_map(|own| {
@@ -249,8 +256,10 @@ impl Isolation {
         let others = isolated.iter().filter(|other| other.source != own.source);
         let is_larger = |other: &IsolatedSource| other.demand() > own.demand();
         let mut work = others.clone().filter(|other| other.is_work());
-        // A backlog inflates the others, which has misled the previous isolation if there was one.
+        // Victims look large until they have had a response without the backlog. That may have
+        // misled a previous isolation.
         let is_minor = self.count <= 1
+            && self.quick_for.is_some_and(|time| time > RECENT / 2.0)
             && work.clone().map(IsolatedSource::demand).sum::<f32>() > 1.5 * own.demand()
             || is_drained && work.any(is_larger);
         if own.recent.usual.mean_time() < POLL_TIME || own.is_work() && is_minor {

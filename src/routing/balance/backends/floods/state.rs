@@ -15,7 +15,7 @@ use super::flows::{
 };
 use super::isolation::{IsolatedSource, Isolation};
 use super::suspects::{self, FloodKind, SHARE_MIN, Suspect, cost_factor, is_surging_client};
-use super::url_times::{KnownClass, UrlTimes};
+use super::url_times::{KnownClass, STEADY, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::UrlClass;
 use crate::backends::queue::claim::KeyIndex;
@@ -648,10 +648,24 @@ impl FloodState {
                 quiet.0 += recent[&url];
                 quiet.1 += current;
             } else {
-                worst = worst.max(HarmLevel::new(recent[&url], current));
+                let harm = HarmLevel::new(recent[&url], current);
+                if harm == HarmLevel::Losses || !self.is_late_alone(recent[&url], &recent) {
+                    worst = worst.max(harm);
+                }
             }
         }
         worst.max(HarmLevel::new(quiet.0, quiet.1))
+    }
+
+    /// Reports whether an earlier victim among the `others` shows that the queue has gone.
+    fn is_late_alone(&self, late: Demand, others: &BTreeMap<UrlId, Demand>) -> bool {
+        others.iter().any(|(url, other)| {
+            let margin = (STEADY.end - 1.0) * other.usual.mean_time();
+            self.urls.get(url).and_then(UrlTimes::base_time).is_some()
+                && !other.is_quiet()
+                && other.delay() < margin
+                && 4.0 * margin < late.delay()
+        })
     }
 
     /// Returns the requests of each URL class in a `period`, without those of floods.

@@ -144,6 +144,8 @@ impl Suspect {
                 .filter(|(id, demand)| !id.is_from(source) && !is_surging_client(*id, *demand)),
         );
         let others = merge_quiet(others.into_values());
+        let gain = |demand: &Demand| demand.actual.busy - demand.usual.busy;
+        let has_gained_most = others.iter().all(|url| gain(url) < gain(&own));
         let victims: Demand = others
             .iter()
             .copied()
@@ -157,7 +159,7 @@ impl Suspect {
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
-        } else if has_lasted && is_dominant(source, own, victims) {
+        } else if has_lasted && has_gained_most && is_dominant(source, own, victims) {
             FloodKind::Dominant
         } else {
             return None;

@@ -192,6 +192,20 @@ fn next_process_ends_an_isolation_that_does_not_help() {
     assert!(next.capped().is_empty());
 }
 
+/// The backends do not drain while any node sends them all its requests.
+#[test]
+fn node_joins_the_isolation_of_another_but_does_not_repeat_the_invitation() {
+    let lost = [0, 1].map(|url| SteadyRequests { url, ..LOST_PAGES });
+    let mut node = ObservingNode::default();
+    node.run(60, &[0, 1].map(|url| SteadyRequests { url, ..PAGES }));
+    node.run(6, &lost);
+    assert!(node.capped().is_empty());
+    node.state.add_reports(&[], FloodAlert::Isolation);
+    node.run(1, &lost);
+    assert_eq!(node.capped().len(), 2);
+    assert_eq!(node.state.alert(), FloodAlert::Trouble);
+}
+
 /// The other nodes took the requests that were lost to its cap for victims, and kept the cap.
 #[test]
 fn capped_client_of_many_urls_is_reported_as_one() {
