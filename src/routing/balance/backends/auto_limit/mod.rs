@@ -367,13 +367,7 @@ impl AutoLimit {
             if !state.record(sample) {
                 self.calm_micros.store(now_micros, Relaxed);
             }
-            // Stopping a flood ends its delay sooner than holding back everyone.
-            let is_left_to_floods = state.active().is_none()
-                && self
-                    .floods
-                    .get()
-                    .is_some_and(|floods| floods.is_adjusting());
-            if group.has_auto_limit() && !is_left_to_floods {
+            if group.has_auto_limit() {
                 state.act(sample, group);
             }
         });

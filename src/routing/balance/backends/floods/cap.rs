@@ -103,9 +103,8 @@ pub(super) struct FloodCap {
     debt: f32,
     since_wait: f32,
     since_decrease: f32,
-    /// The time since it was last open and more than small, or since its source was cleared.
-    since_open: f32,
-    /// The least time that its requests have taken on probation.
+    /// The time on probation, and the least time that its requests have taken meanwhile.
+    on_probation: f32,
     probation_time: f32,
     /// True if an isolation has succeeded without clearing its source.
     is_confirmed: bool,
@@ -191,7 +190,11 @@ impl PageTimes {
         }
     }
 
-    pub(super) fn are_calm(self) -> bool {
+    pub(super) fn show_no_queue(self) -> bool {
+        self.are_calm() && self.lag < ROUND_MAX
+    }
+
+    fn are_calm(self) -> bool {
         self.slowness < CALM_SLOWNESS
     }
 }
@@ -216,7 +219,7 @@ impl FloodCap {
             debt: 0.0,
             since_wait: 0.0,
             since_decrease: 0.0,
-            since_open: MEMORY,
+            on_probation: 0.0,
             probation_time: f32::INFINITY,
             is_confirmed: false,
         }
@@ -250,11 +253,6 @@ impl FloodCap {
 
     pub(super) fn is_in_use(&self) -> bool {
         self.is_enforced() && self.since_wait < IN_USE
-    }
-
-    /// Reports whether it has lately had room to grow too far.
-    pub(super) fn was_open(&self) -> bool {
-        self.since_open < IN_USE
     }
 
     pub(super) fn is_forgotten(&self) -> bool {
@@ -310,7 +308,6 @@ impl FloodCap {
             Verdict::Victim => CapState::Lifting,
             Verdict::Doubtful => CapState::Probation,
         };
-        self.since_open = 0.0;
     }
 
     /// Records that an isolation has found victims.
@@ -323,7 +320,6 @@ impl FloodCap {
     }
 
     pub(super) fn review(&mut self, review: CapReview) {
-        self.since_open += review.seconds;
         if self.state == CapState::Probation {
             return self.try_out(review);
         }
@@ -333,9 +329,6 @@ impl FloodCap {
         let was_stopped = self.state == CapState::Stopped;
         self.state = self.next_state(review);
         self.since_decrease += review.seconds;
-        if self.state == CapState::Open && !self.is_small() {
-            self.since_open = 0.0;
-        }
         // The backends had coped with its usual load, unless that consisted of long polls.
         if review.harm == HarmLevel::None
             && self.history == CapHistory::Untried
@@ -381,16 +374,17 @@ impl FloodCap {
     /// Lets it grow until it is not needed, or until the source fills the backends again.
     fn try_out(&mut self, review: CapReview) {
         self.debt = 0.0;
+        self.on_probation += review.seconds;
         if self.since_wait < CURRENT {
             self.extra += (self.size() + 0.5) * PROBATION_RATE * review.seconds;
         }
         self.probation_time = self.probation_time.min(review.request_time);
         // The other pages need a while to recover from the isolation.
         let is_queued = review.request_time > 1.6 * self.probation_time.max(review.usual_time())
-            || self.since_open > RECENT && review.pages.slowness > 2.0 * QUEUE_SLOWNESS;
+            || self.on_probation > RECENT && review.pages.slowness > 2.0 * QUEUE_SLOWNESS;
         if self.since_wait > CURRENT && !review.is_held() && !is_queued {
             self.state = CapState::Dormant;
-        } else if is_queued && self.since_open > SHORT_ROUND || self.since_open > ROUND_MAX {
+        } else if is_queued && self.on_probation > SHORT_ROUND || self.on_probation > ROUND_MAX {
             self.kind = FloodKind::Dominant;
             self.state = CapState::Open;
             self.has_grown = true;
@@ -449,7 +443,9 @@ impl FloodCap {
             || is_slower(review.recent)
             || review.usual_time() >= POLL_TIME;
         let time = match self.history {
-            CapHistory::InVain if review.cost < FLOOD_FACTOR => round.min(SHORT_ROUND),
+            CapHistory::InVain if review.cost < FLOOD_FACTOR && !is_delayed => {
+                round.min(SHORT_ROUND)
+            }
             CapHistory::HarmfulAt(size) if is_delayed && self.extra > DECREASE * size => return,
             // As in CUBIC (RFC 9438), it grows quickly again once it is above that size.
             CapHistory::HarmfulAt(size) if is_suspect && NEAR.contains(&(self.extra / size)) => {

@@ -66,6 +66,8 @@ pub(super) struct Isolation {
     /// For how much longer the invitation of another node counts, and the proof of a queue.
     invited_for: f32,
     proved_for: f32,
+    /// For how long that proof has counted without a break.
+    limited_for: f32,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -156,6 +158,11 @@ impl Isolation {
         self.quick_for = self.quick_for.map(|time| time + seconds);
         self.invited_for -= seconds;
         self.proved_for -= seconds;
+        self.limited_for = if self.has_proved_queue() {
+            self.limited_for + seconds
+        } else {
+            0.0
+        };
         if !is_alert && self.lasted > 4.0 * RECENT {
             self.count = 0;
             self.enter(IsolationPhase::Off);
@@ -177,14 +184,18 @@ impl Isolation {
                 self.steady_for = -RECENT;
             }
         } else {
-            let lost_share = if has_backlog {
-                LOST_SHARE_IN_BACKLOG
-            } else if self.has_proved_queue() {
-                LOST_SHARE_IN_QUEUE
-            } else {
-                LOST_SHARE_MIN
+            let is_severe = |others: RequestCounts| {
+                // The limit has failed only if requests are still lost in the backends.
+                let unsent = (others.arrived - others.ended).max(0.0);
+                let is_lost_in_queue = others.lost - unsent > LOST_SHARE_IN_QUEUE * others.judged;
+                if has_backlog {
+                    others.lost_share() > LOST_SHARE_IN_BACKLOG
+                } else {
+                    others.lost_share() > LOST_SHARE_MIN
+                        || self.limited_for > PROOF_MEMORY + RECENT && is_lost_in_queue
+                }
             };
-            self.is_own = self.is_due(delayed) && crowds_out(&sources, flows, lost_share);
+            self.is_own = self.is_due(delayed) && crowds_out(&sources, flows, is_severe);
             if !self.is_own && !self.is_invited() {
                 return Vec::new();
             }
@@ -297,7 +308,7 @@ impl Isolation {
 fn crowds_out(
     sources: &BTreeMap<FloodSource, Demand>,
     flows: &[(CountedFlowId, Demand)],
-    lost_share: f32,
+    is_severe: impl Fn(RequestCounts) -> bool,
 ) -> bool {
     let urls = by_url(flows.iter().copied()).into_values();
     let healthy: Demand = urls.filter(|url| url.is_healthy_page()).sum();
@@ -307,7 +318,7 @@ fn crowds_out(
             .filter(|(source, _)| *source != suspect && matches!(source, FloodSource::Url(_)));
         let others: Demand = others.map(|(_, own)| *own).chain([healthy]).sum();
         others.loses_clients()
-            && others.actual.lost_share() > lost_share
+            && is_severe(others.actual)
             && others.actual.late_share() > LATE_SHARE_MIN
     })
 }

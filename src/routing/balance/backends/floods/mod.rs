@@ -44,8 +44,6 @@ pub struct FloodControl {
     weighed_micros: AtomicU64,
     /// True if the adaptive limit has had the proof of a queue since the last event.
     has_proof: AtomicBool,
-    /// A copy of what `state` reports, which the adaptive limit reads under its own lock.
-    is_adjusting: AtomicBool,
     state: Mutex<FloodState>,
     /// The name of the group at its first request, for the log.
     name: OnceLock<Arc<str>>,
@@ -64,7 +62,6 @@ impl FloodControl {
             weights: [const { AtomicU32::new(1) }; _],
             weighed_micros: AtomicU64::new(0),
             has_proof: AtomicBool::new(false),
-            is_adjusting: AtomicBool::new(false),
             state: Mutex::default(),
             name: OnceLock::new(),
         }
@@ -168,11 +165,6 @@ impl FloodControl {
         self.has_proof.store(true, Relaxed);
     }
 
-    /// Reports whether a delay may only mean that a cap has grown too far.
-    pub(super) fn is_adjusting(&self) -> bool {
-        self.is_adjusting.load(Relaxed)
-    }
-
     pub(super) fn turn_off(&self) {
         let mut state = self.state.lock();
         state.turn_off();
@@ -193,7 +185,6 @@ impl FloodControl {
     }
 
     fn publish_caps(&self, state: &FloodState) {
-        self.is_adjusting.store(state.is_adjusting(), Relaxed);
         let had_caps = self.queue.has_flood_caps();
         self.queue.set_flood_caps(state.slots());
         match (self.name.get(), had_caps, self.queue.has_flood_caps()) {

@@ -104,11 +104,6 @@ impl FloodState {
         }
     }
 
-    /// Reports whether a delay may only mean that a cap has grown too far.
-    pub(super) fn is_adjusting(&self) -> bool {
-        self.caps.in_use().any(|(_, cap)| cap.was_open())
-    }
-
     pub(super) fn note_proved_queue(&mut self) {
         self.isolation.note_proved_queue();
     }
@@ -574,6 +569,7 @@ impl FloodState {
         let usual = floods.usual.busy.min(floods.usual.arrived * POLL_TIME);
         self.held_back() > 0
             && !self.isolation.is_active()
+            && !self.caps.is_lifting()
             && self.caps.in_use().all(|(_, cap)| cap.is_at_minimum())
             && !self.has_backlog()
             && 4.0 * (floods.actual.busy - 1.5 * usual) <= others.actual.busy
@@ -589,7 +585,7 @@ impl FloodState {
         let pages = PageTimes::new(others.iter().filter_map(|(url, recent)| {
             Some((*recent, current[url], self.urls.get(url)?.base_time()?))
         }));
-        if harm == HarmLevel::None && pages.are_calm() {
+        if harm == HarmLevel::None && pages.show_no_queue() {
             self.backlog_end_micros = 0;
         }
         for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {

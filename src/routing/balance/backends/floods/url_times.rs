@@ -217,6 +217,7 @@ impl UrlTimes {
                     return;
                 }
                 self.retest_after = (2.0 * self.retest_after).max(RETEST_AFTER);
+                self.base_time = Some(time);
                 Slowdown::Accepted(recent)
             }
             Slowdown::None | Slowdown::Suspected(_) => Slowdown::Suspected(time),
