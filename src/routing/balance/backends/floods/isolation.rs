@@ -20,6 +20,9 @@ const LOST_SHARE_MIN: f32 = 0.6;
 const LOST_SHARE_IN_QUEUE: f32 = 0.15;
 const LOST_SHARE_IN_BACKLOG: f32 = 0.9;
 
+/// While the adaptive limit works, requests take at most this many times their usual time.
+const LIMITED_SLOWNESS_MAX: f32 = 6.0;
+
 /// A queue delays nearly all requests, unlike customers that hang and retry.
 const LATE_SHARE_MIN: f32 = 0.85;
 
@@ -184,15 +187,16 @@ impl Isolation {
                 self.steady_for = -RECENT;
             }
         } else {
-            let is_severe = |others: RequestCounts| {
-                // The limit has failed only if requests are still lost in the backends.
-                let unsent = (others.arrived - others.ended).max(0.0);
-                let is_lost_in_queue = others.lost - unsent > LOST_SHARE_IN_QUEUE * others.judged;
+            let is_severe = |Demand { actual, usual }| {
+                // Requests that wait for the limit in vain only show that it works.
+                let unsent = (actual.arrived - actual.ended).max(0.0);
+                let has_limit_failed = self.limited_for > 2.0 * RECENT
+                    && actual.mean_time() > LIMITED_SLOWNESS_MAX * usual.mean_time()
+                    && actual.lost - unsent > LOST_SHARE_IN_QUEUE * actual.judged;
                 if has_backlog {
-                    others.lost_share() > LOST_SHARE_IN_BACKLOG
+                    actual.lost_share() > LOST_SHARE_IN_BACKLOG
                 } else {
-                    others.lost_share() > LOST_SHARE_MIN
-                        || self.limited_for > PROOF_MEMORY + RECENT && is_lost_in_queue
+                    actual.lost_share() > LOST_SHARE_MIN || has_limit_failed
                 }
             };
             self.is_own = self.is_due(delayed) && crowds_out(&sources, flows, is_severe);
@@ -308,7 +312,7 @@ impl Isolation {
 fn crowds_out(
     sources: &BTreeMap<FloodSource, Demand>,
     flows: &[(CountedFlowId, Demand)],
-    is_severe: impl Fn(RequestCounts) -> bool,
+    is_severe: impl Fn(Demand) -> bool,
 ) -> bool {
     let urls = by_url(flows.iter().copied()).into_values();
     let healthy: Demand = urls.filter(|url| url.is_healthy_page()).sum();
@@ -317,9 +321,7 @@ fn crowds_out(
             .iter()
             .filter(|(source, _)| *source != suspect && matches!(source, FloodSource::Url(_)));
         let others: Demand = others.map(|(_, own)| *own).chain([healthy]).sum();
-        others.loses_clients()
-            && is_severe(others.actual)
-            && others.actual.late_share() > LATE_SHARE_MIN
+        others.loses_clients() && is_severe(others) && others.actual.late_share() > LATE_SHARE_MIN
     })
 }
 
