@@ -234,12 +234,8 @@ pub(super) fn limits(list: &mut AttentionList, group: &state::Group) {
             .advise(list_requests())
             .rank(group.waiting.into());
     }
-    if let Some(floods @ 1..) = group.auto_limit.as_ref().map(|limit| limit.floods) {
-        let text = match floods {
-            1 => format!("group {name} holds back a client or URL that may be a flood"),
-            _ => format!("group {name} holds back {floods} clients or URLs that may be floods"),
-        };
-        list.add(Notice, Kind::GroupLimited, text)
+    if let Some(limit) = group.auto_limit.as_ref().filter(|limit| limit.floods > 0) {
+        list.add(Notice, Kind::GroupLimited, floods_text(name, limit))
             .about(subject())
             .advise(list_requests());
     }
@@ -303,6 +299,18 @@ fn backlog(list: &mut AttentionList, group: &state::Group, backlog: &state::Grou
         .about(AttentionSubject::Group(name.clone()))
         .advise(advice)
         .rank(group.waiting.into());
+}
+
+fn floods_text(group: &str, limit: &state::GroupAutoLimit) -> String {
+    let text = match limit.floods {
+        1 => format!("group {group} holds back a client or URL that may be a flood"),
+        count => format!("group {group} holds back {count} clients or URLs that may be floods"),
+    };
+    match limit.flood_names.as_slice() {
+        [] => text,
+        [first, second, _, _, ..] => format!("{text}, such as {first} and {second}"),
+        names => format!("{text}: {}", names.join(", ")),
+    }
 }
 
 fn overload_text(group: &state::Group, overload: &state::GroupOverload) -> String {

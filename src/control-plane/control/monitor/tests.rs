@@ -8,6 +8,7 @@ use weir_balance::backends::queue::claim::Claim;
 use weir_balance::route::site::{EndedRequest, RoutePosition};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
+use weir_base::key_load::FloodAlert;
 use weir_cluster::NodeStats;
 use weir_cluster::facts::Fact as _;
 use weir_config::Priority;
@@ -235,7 +236,7 @@ async fn requests_are_reported_once_to_an_alert_node_beside_the_need_for_a_limit
     group
         .auto_limit()
         .floods()
-        .add_reports(&[], true, now_micros);
+        .add_reports(&[], FloodAlert::Trouble, now_micros);
     let other = Measurement::Node(NodeStats::default());
     monitor.record(&peer(0), [other].into_iter());
     for expected in [&[Some(7)][..], &[]] {

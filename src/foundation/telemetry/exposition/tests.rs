@@ -152,6 +152,7 @@ fn page_of(world: &World, detail: BackendDetail) -> String {
                 auto_limit: Some(weir_state::GroupAutoLimit {
                     waited_micros: None,
                     floods: 1,
+                    flood_names: Vec::new(),
                     limit: Some(9),
                     base_micros: Some(50_000),
                 }),

@@ -17,6 +17,17 @@ const OUTAGE_MAX: usize = 20;
 /// The others are judged in periods of this many seconds.
 const PERIOD: usize = 5;
 
+/// How a flood begins.
+#[derive(Clone, Copy, Debug)]
+enum Onset {
+    /// A client or URL gets many more requests.
+    Surge,
+    /// Its usual requests become costly.
+    CostlierRequests,
+    /// Its long polls turn into work.
+    PollsTurnIntoWork,
+}
+
 struct Choices(Rng);
 
 impl Choices {
@@ -31,7 +42,7 @@ fn work(seconds: f64, sigma: f64) -> String {
 }
 
 /// Returns a site that needs up to half of its workers, and a flood that needs more than all.
-fn draw_scenario(seed: u64) -> (String, &'static str) {
+fn draw_scenario(seed: u64, onset: Onset) -> (String, &'static str) {
     let mut choices = Choices(Rng::new(!seed, Purpose::Kinds));
     let nodes = choices.one_of(&[1, 1, 3, 5, 10]);
     let backends = choices.one_of(&[1, 2, 3]);
@@ -54,22 +65,21 @@ fn draw_scenario(seed: u64) -> (String, &'static str) {
         kinds += "{ name = 'polls', url = 7, rate = 2, poll = '20s', patience = '1m', \
                   measured = false },\n";
     }
-    kinds += &draw_flood(&mut choices, workers, page);
+    kinds += &draw_flood(&mut choices, onset, workers, page);
+    let policy = choices.one_of(&["adaptive", "adaptive", "round_robin", "maglev"]);
+    let discipline = choices.one_of(&["queue", "queue", "sharing"]);
     let text = format!(
         "warmup = '0s'\nduration = '{END}s'\nnodes.count = {nodes}\n{}\n\
-         backends = [{{ count = {backends}, capacity = {capacity}, discipline = 'queue' }}]\n\
+         backends = [{{ count = {backends}, capacity = {capacity}, discipline = '{discipline}' }}]\n\
          traffic = {{ rate = {rate:.2}, patience = '{patience}s', kind = [\n{kinds}] }}\n\
          group.requests_max = 'auto'\n",
         work(page, sigma),
     );
-    (
-        text,
-        choices.one_of(&["adaptive", "adaptive", "round_robin", "maglev"]),
-    )
+    (text, policy)
 }
 
 /// Returns a flood from one client, or of one URL. Its requests may be of two costs.
-fn draw_flood(choices: &mut Choices, workers: f64, page: f64) -> String {
+fn draw_flood(choices: &mut Choices, onset: Onset, workers: f64, page: f64) -> String {
     let source = choices.one_of(&[
         "url = 0, proxied = true",
         "url = 5, proxied = true",
@@ -89,11 +99,23 @@ fn draw_flood(choices: &mut Choices, workers: f64, page: f64) -> String {
     };
     let all_costly = part("costly", load / costly, costly, ONSET, FLOOD_END);
     let middle = ONSET.midpoint(FLOOD_END);
-    match choices.one_of(&[0, 1, 2, 3]) {
-        0 => part("ordinary", load / ordinary, ordinary, ONSET, FLOOD_END),
-        1 => all_costly,
-        2 => all_costly + &part("cheap", 20.0, 0.03, ONSET, FLOOD_END),
-        _ => {
+    let usual = |cost: String| {
+        let usual = format!(
+            "{source}, rate = {:.2}, patience = '30s', {cost}",
+            load / costly
+        );
+        format!(
+            "{{ name = 'before', {usual}, lasts = '{ONSET}s', measured = false }},\n\
+             {{ name = 'after', {usual}, at = '{FLOOD_END}s' }},\n{all_costly}"
+        )
+    };
+    match (onset, choices.one_of(&[0, 1, 2, 3])) {
+        (Onset::CostlierRequests, at) => usual(work(costly * [0.003, 0.01, 0.05, 0.1][at], 0.3)),
+        (Onset::PollsTurnIntoWork, at) => usual(format!("poll = '{}s'", [1, 2, 10, 20][at])),
+        (Onset::Surge, 0) => part("ordinary", load / ordinary, ordinary, ONSET, FLOOD_END),
+        (Onset::Surge, 1) => all_costly,
+        (Onset::Surge, 2) => all_costly + &part("cheap", 20.0, 0.03, ONSET, FLOOD_END),
+        (Onset::Surge, _) => {
             part("ordinary", load / ordinary, ordinary, ONSET, middle)
                 + &part("costly", load / costly, costly, middle, FLOOD_END)
         }
@@ -139,7 +161,7 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
     };
     let mut report = String::new();
     for seed in seeds {
-        let (text, policy) = draw_scenario(seed);
+        let (text, policy) = draw_scenario(seed, Onset::Surge);
         let outage = longest_outage(&load(&text), policy, seed);
         if outage.is_none_or(|seconds| seconds > OUTAGE_MAX) {
             _ = write!(report, "\nWEIR_SEED={seed}, {policy}: {outage:?}\n{text}");
@@ -154,7 +176,7 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
 #[ignore = "takes a while"]
 fn flood_at_one_backend_of_a_hash_spares_the_others() {
     for (seed, least) in [(30190, 0.9), (31223, 0.5)] {
-        let (text, policy) = draw_scenario(seed);
+        let (text, policy) = draw_scenario(seed, Onset::Surge);
         let scenario = load(&text);
         let requests = seen(&scenario, &weir(&scenario, policy), seed).1;
         let pages = requests.iter().filter(|request| request.kind == 0);

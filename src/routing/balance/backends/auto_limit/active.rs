@@ -269,6 +269,11 @@ impl ActiveLimit {
         }
     }
 
+    /// Lets all classes acknowledge earlier requests again.
+    pub(super) fn forget_bypassing(&mut self) {
+        self.bypassing = Default::default();
+    }
+
     /// Reports whether a backend is the one that a test compares with the others.
     pub(super) fn tests(&self, backend: BackendSlot) -> bool {
         self.phase == LimitPhase::Testing && self.covers(backend)
@@ -606,7 +611,11 @@ impl ActiveLimit {
     fn quick_time(&self, class: UrlClass) -> Option<Duration> {
         let usual = self.times[class.index()].usual?;
         let delay = self.evidence.delay;
-        let time = 2 * usual + delay / 4;
+        let mut time = 2 * usual + delay / 4;
+        // At least half of the delay must have gone.
+        if !self.is_resumed() {
+            time = time.min(usual + delay / 2);
+        }
         (class == self.evidence.class || usual < delay / 2).then_some(time)
     }
 }

@@ -231,7 +231,7 @@ impl Detector {
         (streak.is_page() && streak.length > 1 || streak.is_long()).then(|| Evidence {
             class,
             usual: streak.usual,
-            delay: streak.delay.max(report.patience),
+            delay: streak.delay,
             patience: report.patience,
             work: streak.usual,
             bypassing: self.bypassing(streak),

@@ -407,6 +407,12 @@ impl AutoLimit {
     fn change<R>(&self, now_micros: u64, change: impl FnOnce(&mut LimitState) -> R) -> R {
         let mut state = self.state.lock();
         let has_ended = state.advance(Duration::from_micros(now_micros));
+        // A flood with a cap gains nothing by hiding, and its victims look as if they had a cache.
+        if self.queue.has_flood_caps()
+            && let Some(active) = state.active_mut()
+        {
+            active.forget_bypassing();
+        }
         let result = change(&mut state);
         let limited = state
             .active()
@@ -418,10 +424,8 @@ impl AutoLimit {
                 copy.store(classes.to_bits(), Relaxed);
             }
         }
-        if state.active().map(ActiveLimit::phase) == Some(LimitPhase::Limiting)
-            && let Some(floods) = self.floods.get()
-        {
-            floods.note_proved_queue();
+        if let Some((active, floods)) = state.active().zip(self.floods.get()) {
+            floods.note_limit(active.phase());
         }
         if has_ended {
             self.queue.open();

@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use super::counts::{CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
-use super::isolation::Verdict;
+use super::findings::Verdict;
 use super::suspects::{FLOOD_FACTOR, FloodKind, is_slower};
 use crate::backends::attempt::AbandonedWork;
 
@@ -61,6 +61,8 @@ pub(super) struct PageTimes {
     slowness: f32,
     /// The time after which they show a change.
     lag: f32,
+    /// False if all victims have caps too.
+    are_seen: bool,
 }
 
 /// What a review has found about a flood.
@@ -187,11 +189,17 @@ impl PageTimes {
             slowness: time / usual_time,
             // It takes about eight requests, and they must first become slower and then end.
             lag: 2.0 + 2.0 * longest + 8.0 / rate.max(0.1),
+            are_seen: rate > 0.1,
         }
     }
 
     pub(super) fn show_no_queue(self) -> bool {
         self.are_calm() && self.lag < ROUND_MAX
+    }
+
+    /// If not, harm that follows says nothing about the size of a cap.
+    fn are_well(self) -> bool {
+        self.are_seen && self.slowness < FLOOD_FACTOR
     }
 
     fn are_calm(self) -> bool {
@@ -256,7 +264,8 @@ impl FloodCap {
     }
 
     pub(super) fn is_forgotten(&self) -> bool {
-        self.since_wait > MEMORY || self.is_isolated() && self.state == CapState::Dormant
+        self.since_wait > MEMORY
+            || self.is_isolated() && self.state == CapState::Dormant && !self.has_done_harm()
     }
 
     pub(super) fn is_at_minimum(&self) -> bool {
@@ -288,7 +297,7 @@ impl FloodCap {
         }
         let used = (in_flight as f32).min(self.size().ceil());
         // An isolated source needs requests to be cleared, and mostly waits behind others.
-        let is_probing = self.is_isolated() && self.state == CapState::Stopped;
+        let is_probing = self.is_unconfirmed() && self.state == CapState::Stopped;
         let debt_max = if is_probing { 1.0 } else { REQUEST_TIME_MAX };
         self.debt = (self.debt + (used - self.size()) * seconds).clamp(0.0, debt_max);
     }
@@ -304,6 +313,7 @@ impl FloodCap {
 
     /// Begins to lift it, because its source was a victim.
     pub(super) fn clear(&mut self, verdict: Verdict) {
+        self.history = CapHistory::Untried;
         self.state = match verdict {
             Verdict::Victim => CapState::Lifting,
             Verdict::Doubtful => CapState::Probation,
@@ -375,6 +385,7 @@ impl FloodCap {
     fn try_out(&mut self, review: CapReview) {
         self.debt = 0.0;
         self.on_probation += review.seconds;
+        self.has_grown |= review.harm == HarmLevel::None && review.pages.are_well();
         if self.since_wait < CURRENT {
             self.extra += (self.size() + 0.5) * PROBATION_RATE * review.seconds;
         }
@@ -387,7 +398,6 @@ impl FloodCap {
         } else if is_queued && self.on_probation > SHORT_ROUND || self.on_probation > ROUND_MAX {
             self.kind = FloodKind::Dominant;
             self.state = CapState::Open;
-            self.has_grown = true;
             self.decrease(review.load);
             self.trust = 0.0;
         }
@@ -420,8 +430,13 @@ impl FloodCap {
             || may_be_costly
             || is_unclear
             || self.is_in_use() && (is_opaque || review.is_idle);
-        let is_flood =
-            review.growth * review.cost > FLOOD_FACTOR || self.is_enforced() && is_unusual;
+        // Only harm shows the return of a flood that looks as usual.
+        let has_returned = self.kind != FloodKind::Changed
+            && self.has_done_harm()
+            && review.harm == HarmLevel::Losses;
+        let is_flood = review.growth * review.cost > FLOOD_FACTOR
+            || self.is_enforced() && is_unusual
+            || has_returned;
         if !is_flood {
             CapState::Dormant
         } else if review.harm == HarmLevel::Losses && (self.is_isolated() || !review.has_left) {
@@ -432,7 +447,10 @@ impl FloodCap {
     }
 
     fn increase(&mut self, review: CapReview, round: f32) {
-        if self.since_wait >= round || review.is_idle {
+        // Such requests only pile up, perhaps at a backend that the others avoid for now.
+        let is_wasted =
+            review.request_time > REQUEST_TIME_MAX && review.recent.actual.left_share() > 0.9;
+        if self.since_wait >= round || review.is_idle || is_wasted {
             return;
         }
         let is_delayed = review.pages.slowness > QUEUE_SLOWNESS;
@@ -457,8 +475,7 @@ impl FloodCap {
         };
         self.extra += (self.extra + self.trust * review.usual_load / 4.0)
             * (INCREASE * review.seconds / time.min(ROUND_MAX)).min(1.0);
-        // Growth in a slowdown says nothing about the size that does harm.
-        self.has_grown |= review.pages.slowness < FLOOD_FACTOR;
+        self.has_grown |= review.pages.are_well();
     }
 
     fn decrease(&mut self, load: f32) {
@@ -475,6 +492,10 @@ impl FloodCap {
         }
         self.extra = (self.extra * DECREASE).max(self.extra_min);
         self.since_decrease = 0.0;
+    }
+
+    fn has_done_harm(&self) -> bool {
+        matches!(self.history, CapHistory::HarmfulAt(_))
     }
 
     fn is_small(&self) -> bool {

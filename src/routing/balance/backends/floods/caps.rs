@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::cap::FloodCap;
+use super::findings::Verdict;
 use super::flows::{CountedFlowId, FloodSource};
-use super::isolation::Verdict;
 use super::suspects::FloodKind;
 
 pub(super) const CAPS_MAX: usize = 64;

@@ -9,8 +9,10 @@
 mod cap;
 mod caps;
 mod counts;
+mod findings;
 mod flows;
 mod isolation;
+mod limit_history;
 mod state;
 mod suspects;
 #[cfg(test)]
@@ -18,11 +20,12 @@ mod tests;
 mod url_times;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use weir_base::key_load::{DemandReport, FloodAlert};
+use weir_state::LimitPhase;
 
 use self::flows::CountedFlowId;
 pub use self::state::HandedFloods;
@@ -42,8 +45,8 @@ pub struct FloodControl {
     /// How many requests of each class one sample stands for, and when that was worked out.
     weights: [AtomicU32; CLASSES],
     weighed_micros: AtomicU64,
-    /// True if the adaptive limit has had the proof of a queue since the last event.
-    has_proof: AtomicBool,
+    /// The phase of the adaptive limit, if it has been in force since the last event.
+    limit_phase: Mutex<Option<LimitPhase>>,
     state: Mutex<FloodState>,
     /// The name of the group at its first request, for the log.
     name: OnceLock<Arc<str>>,
@@ -61,7 +64,7 @@ impl FloodControl {
             queue: queue.clone(),
             weights: [const { AtomicU32::new(1) }; _],
             weighed_micros: AtomicU64::new(0),
-            has_proof: AtomicBool::new(false),
+            limit_phase: Mutex::default(),
             state: Mutex::default(),
             name: OnceLock::new(),
         }
@@ -75,6 +78,20 @@ impl FloodControl {
         } else {
             0
         }
+    }
+
+    /// Returns the names of those floods, in a form that is safe to show.
+    #[must_use]
+    pub fn names(&self, now_micros: u64) -> Vec<String> {
+        if !self.queue.has_flood_caps() {
+            return Vec::new();
+        }
+        self.change(now_micros, |state| {
+            let in_use = state.caps().filter(|(_, cap)| cap.is_in_use());
+            in_use
+                .filter_map(|(key, _)| self.queue.flood_name(key))
+                .collect()
+        })
     }
 
     /// Returns the mean number of requests in flight that a cap permits to the client of a `claim`
@@ -160,9 +177,9 @@ impl FloodControl {
         })
     }
 
-    /// Records that the adaptive limit has found a queue in the backends, and is still in force.
-    pub(super) fn note_proved_queue(&self) {
-        self.has_proof.store(true, Relaxed);
+    /// Records that the adaptive limit is in force.
+    pub(super) fn note_limit(&self, phase: LimitPhase) {
+        *self.limit_phase.lock() = Some(phase);
     }
 
     pub(super) fn turn_off(&self) {
@@ -175,8 +192,8 @@ impl FloodControl {
     fn change<R>(&self, now_micros: u64, change: impl FnOnce(&mut FloodState) -> R) -> R {
         let mut state = self.state.lock();
         if state.advance(now_micros, |key| self.queue.in_flight(key)) {
-            if self.has_proof.swap(false, Relaxed) {
-                state.note_proved_queue();
+            if let Some(phase) = self.limit_phase.lock().take() {
+                state.note_limit(phase);
             }
             self.publish_caps(&state);
             self.publish_weights(&state, now_micros);

@@ -6,14 +6,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use weir_base::key_load::{DemandReport, FloodAlert};
+use weir_state::LimitPhase;
 
 use super::cap::{CapReview, FloodCap, HarmLevel, PageTimes};
 use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
 use super::counts::{CHANCE, CURRENT, Demand, POLL_TIME, RECENT, merge_quiet};
+use super::findings::IsolatedSource;
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
-use super::isolation::{IsolatedSource, Isolation};
+use super::isolation::Isolation;
+use super::limit_history::LimitHistory;
 use super::suspects::{self, FloodKind, SHARE_MIN, Suspect, cost_factor, is_surging_client};
 use super::url_times::{KnownClass, STEADY, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
@@ -41,6 +44,7 @@ pub(super) struct FloodState {
     urls: BTreeMap<UrlId, UrlTimes>,
     caps: FloodCaps,
     isolation: Isolation,
+    limit: LimitHistory,
     /// The times of the latest event, step, review and request.
     now_micros: u64,
     stepped_micros: u64,
@@ -104,8 +108,8 @@ impl FloodState {
         }
     }
 
-    pub(super) fn note_proved_queue(&mut self) {
-        self.isolation.note_proved_queue();
+    pub(super) fn note_limit(&mut self, phase: LimitPhase) {
+        self.limit.note(phase);
     }
 
     /// Returns the number of floods whose requests have lately waited.
@@ -360,7 +364,7 @@ impl FloodState {
         // Delays that no flood explains become usual in the end, and sooner just after a start.
         // Those under the adaptive limit come from a queue.
         let has_lasted = self.trouble.late_for > USUAL_MEMORY.min(0.4 * self.age)
-            && !self.isolation.has_proved_queue();
+            && !self.limit.has_proved_queue();
         let is_usual = !self.caps.has_floods() && (self.trouble.late_for == 0.0 || has_lasted);
         let has_seen_calm = self.has_seen_calm();
         let capped = self.caps.capped_clients();
@@ -500,7 +504,10 @@ impl FloodState {
     }
 
     fn isolate(&mut self, flows: &[(CountedFlowId, Demand)]) {
-        for source in self.isolation.select(flows, self.has_backlog()) {
+        for source in self
+            .isolation
+            .select(flows, self.has_backlog(), &self.limit)
+        {
             let least = CAP_MIN * self.flows.local_share();
             self.flows.discard_pending();
             self.caps
@@ -510,6 +517,7 @@ impl FloodState {
 
     /// Lifts the caps of the sources that an isolation has cleared, or all if it has not helped.
     fn review_isolation(&mut self, seconds: f32) {
+        self.limit.advance(seconds);
         self.isolation.advance(seconds, self.is_alert());
         if self.isolation.is_active() {
             self.trouble.losing_for = 0.0;

@@ -28,6 +28,7 @@ use weir_config::{Priority, QueueOrder};
 use super::caps::{Caps, Scarcity};
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
+use super::flood_slots::FloodSlots;
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
 
@@ -130,8 +131,7 @@ pub(crate) struct QueueScheduler<H> {
     losses: Losses,
     giving_up: GivingUp,
     caps: Caps,
-    /// The most requests that each flood may have in flight.
-    flood_caps: BTreeMap<KeyIndex, u32>,
+    flood_slots: FloodSlots,
     /// The URL class that was served last. It yields to others, even with nothing in flight.
     last_url: Option<KeyIndex>,
 }
@@ -173,7 +173,7 @@ impl<H> QueueScheduler<H> {
             losses: Losses::default(),
             giving_up: GivingUp::Few,
             caps: Caps::default(),
-            flood_caps: BTreeMap::new(),
+            flood_slots: FloodSlots::default(),
             last_url: None,
         }
     }
@@ -235,6 +235,7 @@ impl<H> QueueScheduler<H> {
 
     /// Adds a ticket. Its subqueue uses `order` from now on.
     pub(crate) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
+        self.flood_slots.note_waiting(&entry.claim, entry.url);
         self.steps += 1;
         let turn = if self.is_newest_key_first(order) {
             Turn::Newest(Reverse(self.steps))
@@ -439,7 +440,11 @@ impl<H> QueueScheduler<H> {
     }
 
     pub(crate) fn set_flood_caps(&mut self, caps: BTreeMap<KeyIndex, u32>) {
-        self.flood_caps = caps;
+        self.flood_slots.set(caps);
+    }
+
+    pub(crate) fn flood_name(&self, key: KeyIndex) -> Option<String> {
+        self.flood_slots.name(key)
     }
 
     pub(crate) fn is_starving(&self) -> bool {
@@ -507,8 +512,8 @@ impl<H> QueueScheduler<H> {
     }
 
     fn is_at_cap(&self, key: KeyIndex) -> bool {
-        let flood_cap = self.flood_caps.get(&key);
-        flood_cap.is_some_and(|cap| self.loads.get(key) >= *cap)
+        let flood_cap = self.flood_slots.get(key);
+        flood_cap.is_some_and(|cap| self.loads.get(key) >= cap)
             || self.caps.is_reached(key, &self.loads)
     }
 

@@ -165,6 +165,11 @@ impl WaitQueue {
         }
     }
 
+    /// Returns the name of a flood, once one of its requests has waited.
+    pub(crate) fn flood_name(&self, key: KeyIndex) -> Option<String> {
+        self.lock().flood_name(key)
+    }
+
     pub(crate) fn in_flight(&self, key: KeyIndex) -> u32 {
         self.0.loads.get(key)
     }
