@@ -218,6 +218,11 @@ impl Node {
         self.next_tick += TICK.as_micros() as u64;
     }
 
+    pub(super) fn floods(&self) -> Vec<String> {
+        let floods = self.world.tables[0].1.groups[0].auto_limit().floods();
+        floods.names(self.world.unix_micros())
+    }
+
     /// Returns the counters from which the node reports its availability.
     pub(super) fn reading(&self) -> Reading {
         let stats = &self.world.tables[0].1.listeners[0].as_ref().unwrap().stats;

@@ -28,7 +28,12 @@ fn page(rng: &mut SeededRng) -> Call {
 /// Sends hostile calls to a backend with four threads, through two workers. Asserts that the other
 /// clients are served from this many `seconds` into the attack.
 #[track_caller]
-fn assert_withstands(limit: Limit, seconds: u64, rate: u64, hostile: impl Fn(Call) -> Call) {
+fn assert_withstands(
+    limit: Limit,
+    seconds: u64,
+    rate: u64,
+    hostile: impl Fn(Call) -> Call,
+) -> Node {
     let group = match limit {
         Limit::Fixed => backends(["requests_max = 4,".to_owned()]),
         Limit::Adaptive => format!("requests_max = 'auto'\n{}", backends([String::new()])),
@@ -48,14 +53,16 @@ fn assert_withstands(limit: Limit, seconds: u64, rate: u64, hostile: impl Fn(Cal
     let served = node.percent(from..end, |visit| is_other(visit) && visit.is_served())
         / node.percent(from..end, is_other);
     assert!(served >= 0.95, "{served} with {limit:?}");
+    node
 }
 
 #[test]
 fn flood_from_one_address_starts_the_adaptive_limit() {
-    assert_withstands(Limit::Adaptive, 12, 40, |call| Call {
+    let node = assert_withstands(Limit::Adaptive, 12, 40, |call| Call {
         address: HOSTILE_USER,
         ..call
     });
+    assert_eq!(node.floods(), ["198.51.100.250"]);
 }
 
 #[test]
@@ -66,7 +73,8 @@ fn flood_of_a_costly_url_from_many_addresses_leaves_room() {
         ..call
     };
     assert_withstands(Limit::Fixed, 0, 8, costly);
-    assert_withstands(Limit::Adaptive, 20, 8, costly);
+    let node = assert_withstands(Limit::Adaptive, 20, 8, costly);
+    assert_eq!(node.floods(), ["/search"]);
 }
 
 #[test]

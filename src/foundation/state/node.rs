@@ -439,7 +439,7 @@ pub struct GroupAutoLimit {
     /// The number of clients and URL classes that flood control is holding back.
     #[serde(default)]
     pub floods: u32,
-    /// Their keys or paths. One is missing until a request of it has waited on this node.
+    /// For each, the key or path of the first request that had to wait on this node, if any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub flood_names: Vec<String>,
 }

@@ -78,6 +78,28 @@ fn advice_for_a_backlog_does_not_replace_a_fixed_limit() {
 }
 
 #[test]
+fn floods_are_named_but_not_all_of_many() {
+    for (floods, names, expected) in [
+        (1, "", "a client or URL that may be a flood"),
+        (2, "/a ::1", "2 clients or URLs that may be floods: /a, ::1"),
+        (4, "/a /b /c /d", "floods, such as /a and /b"),
+    ] {
+        let group = Group {
+            auto_limit: Some(weir_state::GroupAutoLimit {
+                floods,
+                flood_names: names.split_whitespace().map(String::from).collect(),
+                ..Default::default()
+            }),
+            ..Group::default()
+        };
+        let mut list = AttentionList::default();
+        groups::limits(&mut list, &group);
+        let lines = lines(&list.into_items());
+        assert!(lines[0].ends_with(expected), "{lines:?}");
+    }
+}
+
+#[test]
 fn list_of_many_kinds_is_cut_without_losing_a_count_or_a_critical_item() {
     use AttentionKind as Kind;
     let mut list = AttentionList::default();

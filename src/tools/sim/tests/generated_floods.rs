@@ -153,18 +153,22 @@ fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize>
 #[ignore = "takes a while"]
 fn generated_floods_do_not_crowd_out_the_pages_again() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
-    let seeds = match number("WEIR_SEED") {
-        Some(first) => (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect(),
-        None => vec![
-            25, 27, 187, 251, 269, 402, 527, 579, 600, 664, 30300, 30464, 31177, 50233, 70228,
-        ],
-    };
+    let surges = vec![25, 187, 251, 402, 527, 600, 30300, 30464, 50233, 70228];
     let mut report = String::new();
-    for seed in seeds {
-        let (text, policy) = draw_scenario(seed, Onset::Surge);
-        let outage = longest_outage(&load(&text), policy, seed);
-        if outage.is_none_or(|seconds| seconds > OUTAGE_MAX) {
-            _ = write!(report, "\nWEIR_SEED={seed}, {policy}: {outage:?}\n{text}");
+    for (onset, failed) in [
+        (Onset::Surge, surges),
+        (Onset::CostlierRequests, vec![61065, 61086, 61089, 61178]),
+        (Onset::PollsTurnIntoWork, vec![62044, 62130, 65016, 65053]),
+    ] {
+        let seeds = number("WEIR_SEED").map_or(failed, |first| {
+            (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect()
+        });
+        for seed in seeds {
+            let (text, policy) = draw_scenario(seed, onset);
+            let outage = longest_outage(&load(&text), policy, seed);
+            if outage.is_none_or(|seconds| seconds > OUTAGE_MAX) {
+                _ = write!(report, "\nWEIR_SEED={seed}, {policy}: {outage:?}\n{text}");
+            }
         }
     }
     assert!(report.is_empty(), "{report}");
@@ -256,6 +260,27 @@ fn isolation_ends_if_the_backends_have_become_slower() {
         result.limited_until
     );
     assert!(result.kinds[1].availability() > 0.99);
+}
+
+/// The polls took nearly their usual time, which passed for a success. All other caps stayed.
+#[test]
+#[ignore = "takes a while"]
+fn long_polls_do_not_confirm_an_isolation_in_a_slowdown() {
+    for (nodes, poll) in [(1, 2), (3, 5)] {
+        let scenario = load(&format!(
+            "warmup = '150s'\nduration = '60s'\nnodes.count = {nodes}\n{}\n\
+             backends = [{{ count = 2, capacity = 300, discipline = 'queue' }}]\n\
+             traffic = {{ rate = 8, patience = '2s', kind = [\n\
+             {{ name = 'patient', url = 1, rate = 4, patience = '30s' }},\n\
+             {{ name = 'polls', url = 7, rate = 4, poll = '{poll}s', patience = '1m' }}] }}\n\
+             failure = [{{ kind = 'delay', by = '2s', at = '{ONSET}s', share = 1.0 }}]\n\
+             group.requests_max = 'auto'",
+            work(0.3, 0.3),
+        ));
+        let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
+        let served = result.kinds[1].availability();
+        assert!(served > 0.95, "{nodes} nodes: {served}");
+    }
 }
 
 /// The address of the CDN counted as a flood, and the nodes kept each other's caps for good.

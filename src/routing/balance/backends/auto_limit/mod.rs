@@ -407,7 +407,7 @@ impl AutoLimit {
     fn change<R>(&self, now_micros: u64, change: impl FnOnce(&mut LimitState) -> R) -> R {
         let mut state = self.state.lock();
         let has_ended = state.advance(Duration::from_micros(now_micros));
-        // A flood with a cap gains nothing by hiding, and its victims look as if they had a cache.
+        // Once a flood has a cap, its victims become quick. That does not mean they have a cache.
         if self.queue.has_flood_caps()
             && let Some(active) = state.active_mut()
         {

@@ -34,9 +34,11 @@ const ROUND_MAX: f32 = 30.0;
 const CALM_SLOWNESS: f32 = 1.2;
 const QUEUE_SLOWNESS: f32 = 1.4;
 
-/// An isolated source gets the slots for its usual requests if each took at most this long, because
-/// the rest may be long polls. While it is stopped, at least this share of those is left.
+/// An isolated source keeps its usual slots. If its requests usually take longer than this, they
+/// may be long polls, and it keeps fewer in proportion.
 const WORK_TIME_MAX: f32 = 0.4;
+
+/// However long such a source is stopped, it keeps this share of those slots.
 const TRUST_MIN: f32 = 0.4;
 
 /// The cap of a cleared source grows by this share in a second. On probation it begins far lower.
@@ -448,8 +450,8 @@ impl FloodCap {
 
     fn increase(&mut self, review: CapReview, round: f32) {
         // Such requests only pile up, perhaps at a backend that the others avoid for now.
-        let is_wasted =
-            review.request_time > REQUEST_TIME_MAX && review.recent.actual.left_share() > 0.9;
+        let is_wasted = review.recent.actual.left_share() > 0.9
+            && review.request_time > REQUEST_TIME_MAX.max(FLOOD_FACTOR * review.usual_time());
         if self.since_wait >= round || review.is_idle || is_wasted {
             return;
         }

@@ -21,6 +21,8 @@ pub(super) struct HandedCap {
     kind: FloodKind,
     least: u32,
     size: u32,
+    #[serde(default)]
+    is_confirmed: bool,
 }
 
 impl FloodCaps {
@@ -57,6 +59,11 @@ impl FloodCaps {
         self.floods().next().is_some()
     }
 
+    /// Reports whether an isolation has yet to decide about any of them.
+    pub(super) fn has_unconfirmed(&self) -> bool {
+        self.0.values().any(FloodCap::is_unconfirmed)
+    }
+
     pub(super) fn is_lifting(&self) -> bool {
         self.0.values().any(FloodCap::is_lifting)
     }
@@ -72,9 +79,8 @@ impl FloodCaps {
     /// Reports whether a flow counts against the cap of a `source`. A client with a cap of its own
     /// does not count for its URL class.
     pub(super) fn counts_for(&self, id: CountedFlowId, source: FloodSource) -> bool {
-        id.sources()
-            .find(|own| *own == source || self.is_flood(*own))
-            == Some(source)
+        let mut before = id.sources().take_while(|own| *own != source);
+        id.is_from(source) && !before.any(|own| self.is_flood(own))
     }
 
     /// Adds or replaces a cap. If there are too many, it displaces one that is not in use, or else
@@ -89,7 +95,7 @@ impl FloodCaps {
         self.0.insert(source, cap);
     }
 
-    /// Lifts the caps of the `cleared` sources.
+    /// Lifts the caps of the `cleared` sources. If there are any, confirms all other caps.
     pub(super) fn lift(&mut self, cleared: &[(FloodSource, Verdict)]) {
         for (source, verdict) in cleared {
             self.0.entry(*source).and_modify(|cap| cap.clear(*verdict));
@@ -122,19 +128,21 @@ impl FloodCaps {
                 kind,
                 least: (least * 1e3).ceil() as u32,
                 size: (size * 1e3) as u32,
+                is_confirmed: !self.0[&source].is_unconfirmed(),
             }
         });
         handed.collect()
     }
 
     pub(super) fn take_over(&mut self, handed: &[HandedCap]) {
-        for cap in handed {
+        for old in handed {
             // The previous process still has requests in flight.
-            let size = cap.size as f32 / 1e3 / 2.0;
-            self.set(
-                cap.source,
-                FloodCap::new(cap.kind, cap.least as f32 / 1e3, size),
-            );
+            let size = old.size as f32 / 1e3 / 2.0;
+            let mut cap = FloodCap::new(old.kind, old.least as f32 / 1e3, size);
+            if old.is_confirmed {
+                cap.confirm();
+            }
+            self.set(old.source, cap);
         }
     }
 

@@ -29,8 +29,6 @@ pub(super) enum Verdict {
 #[derive(Default)]
 pub(super) struct Findings {
     sources: BTreeMap<FloodSource, Finding>,
-    /// True once a late source has lost half of its delay. That proves a queue.
-    has_helped: bool,
     /// The response time of all sources when it last fell, and the time since.
     least_time: Option<f32>,
     steady_for: f32,
@@ -40,10 +38,12 @@ pub(super) struct Findings {
 
 #[derive(Clone, Copy, Default)]
 struct Finding {
-    /// The time of its requests when they were first late. Long polls may never be.
+    /// The longest time of its requests since they have been late. Long polls may never be.
     late_time: Option<f32>,
     /// True if its latest responses took their usual time, however long ago they came.
     was_quick: bool,
+    /// Whether it has lost half of its delay, once it has been late and had a response.
+    has_improved: Option<bool>,
 }
 
 impl IsolatedSource {
@@ -110,12 +110,14 @@ impl Findings {
             let finding = self.sources.entry(own.source).or_default();
             let recent = own.recent.actual;
             if recent.late_share() > 0.5 && is_slower(own.recent) {
-                finding.late_time.get_or_insert(recent.mean_time());
+                let late = finding.late_time.get_or_insert(recent.mean_time());
+                *late = late.max(recent.mean_response_time().unwrap_or(0.0));
             }
             if own.is_quick() || own.has_response() {
                 finding.was_quick = own.is_quick();
-                self.has_helped |= finding.late_time.is_some_and(|late| {
-                    own.is_quick()
+                finding.has_improved = finding.late_time.map(|late| {
+                    finding.has_improved == Some(true)
+                        || own.is_quick()
                         || response_time(own.current.actual) < late.midpoint(own.usual_time())
                 });
             }
@@ -145,7 +147,7 @@ impl Findings {
 
     /// Reports whether the recovery of a `source` would show that the caps have helped.
     pub(super) fn is_witness(&self, source: FloodSource) -> bool {
-        self.has_helped && self.sources[&source].late_time.is_some()
+        self.has_helped() && self.sources[&source].late_time.is_some()
     }
 
     /// Long polls that have turned into work need not take any longer. So a slow source is cleared
@@ -193,8 +195,8 @@ impl Findings {
         (is_drained && is_explained).then_some(Verdict::Doubtful)
     }
 
-    /// Ends an isolation that has cleared no source. If there was a queue, the largest source must
-    /// have caused it, and the others are victims. Returns `None` if there was none.
+    /// Clears all but the largest source, for an isolation that has found no victim. Returns `None`
+    /// if there was no queue, or only one source.
     pub(super) fn conclude(
         &self,
         isolated: &[IsolatedSource],
@@ -208,7 +210,18 @@ impl Findings {
             .fold(0.0, f32::max);
         let smaller = isolated.iter().filter(|own| own.demand() < largest);
         let victims: Vec<_> = smaller.map(|own| (own.source, Verdict::Victim)).collect();
-        ((self.has_helped || is_cured) && !victims.is_empty()).then_some(victims)
+        ((self.has_helped() || is_cured) && !victims.is_empty()).then_some(victims)
+    }
+
+    /// A queue delays all sources, so half of them must improve. One may just have been repaired.
+    fn has_helped(&self) -> bool {
+        let count = |improved| {
+            let findings = self.sources.values();
+            findings
+                .filter(|own| own.has_improved == Some(improved))
+                .count()
+        };
+        count(true) >= count(false).max(1)
     }
 }
 

@@ -9,12 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use super::counts::{CHANCE, Demand, POLL_TIME, RECENT};
+use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts};
 use super::findings::{Findings, IsolatedSource, Verdict};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::limit_history::LimitHistory;
-use super::suspects::{SHARE_MIN, is_slower};
+use super::suspects::{CROWD_GROWTH, SHARE_MIN, is_slower};
 use super::url_times::SAME_SLOWDOWN;
+use crate::backends::attempt::AbandonedWork;
 
 /// It begins once this share of the clients is lost, so that it costs little in a slowdown. It
 /// needs fewer in a proved queue, and more while a known flood may have left a backlog.
@@ -28,8 +29,8 @@ const LIMITED_SLOWNESS_MAX: f32 = 6.0;
 /// A queue delays nearly all requests, unlike customers that hang and retry.
 const LATE_SHARE_MIN: f32 = 0.85;
 
-/// With this many times the usual requests, a crowd explains the delay.
-const CROWD_GROWTH: f32 = 1.3;
+/// A longer delay counts as this, or a few requests that hang could prolong it at will.
+const DELAY_MAX: f32 = 45.0;
 
 /// The other nodes are asked to join for this long.
 const INVITATION: f32 = 3.0;
@@ -61,6 +62,10 @@ impl Isolation {
     /// Reports whether the other nodes must be asked to join.
     pub(super) fn has_just_begun(&self) -> bool {
         self.is_active() && self.inviting_for > 0.0
+    }
+
+    pub(super) fn has_just_failed(&self) -> bool {
+        matches!(self.phase, IsolationPhase::Failed(_)) && self.lasted < 4.0 * RECENT
     }
 
     pub(super) fn invite(&mut self) {
@@ -146,12 +151,14 @@ impl Isolation {
         let recent: Demand = isolated.iter().map(|own| own.recent).sum();
         let delays = isolated.iter().map(|own| own.recent.delay());
         let time = delays.fold(recent.actual.mean_time(), f32::max);
+        let time = time.min(DELAY_MAX);
         // Requests that wait behind a backlog take longer than the isolation has lasted.
         let has_lasted =
             self.lasted > SAME_SLOWDOWN.end * time + RECENT + 2.0 * recent.usual.mean_time();
-        // Responses would show a backlog, because they would become quicker.
-        let is_blind = may_have_backlog && recent.actual.responses <= 0.8 * recent.actual.ended;
-        let is_over = has_lasted && self.findings.is_steady() && !is_blind;
+        if may_have_backlog && are_mostly_unanswered(recent.actual) {
+            self.findings.postpone();
+        }
+        let is_over = has_lasted && self.findings.is_steady();
         let verdicts = isolated.iter().filter_map(|own| {
             // A backlog alone can make long polls that have turned into work take their usual time.
             let is_drained = match self.phase {
@@ -195,6 +202,13 @@ impl Isolation {
         self.phase = phase;
         self.lasted = 0.0;
     }
+}
+
+/// Reports whether too few responses arrive to show a backlog shrinking. Cache hits don't count as
+/// responses either, but end early.
+fn are_mostly_unanswered(recent: RequestCounts) -> bool {
+    let awaited = AbandonedWork::HELD_MAX.as_secs_f32();
+    recent.responses <= 0.8 * recent.ended && 2.0 * recent.busy > awaited * recent.ended
 }
 
 /// Reports whether most clients are lost, apart from those of any one of the delayed `sources`. A

@@ -12,7 +12,7 @@ pub(super) struct LimitHistory {
     draining: Spell,
 }
 
-/// A time in one phase without a break.
+/// A time in one phase, including the breaks that are shorter than its memory.
 #[derive(Default)]
 struct Spell {
     lasted: f32,
@@ -44,7 +44,8 @@ impl LimitHistory {
     }
 
     pub(super) fn limited_for(&self) -> f32 {
-        self.limiting.lasted
+        let since_end = PROOF_MEMORY - self.limiting.left;
+        (self.limiting.lasted - since_end).max(0.0)
     }
 
     pub(super) fn drained_for(&self) -> f32 {

@@ -200,8 +200,7 @@ impl FloodState {
         self.flows.take_over(&handed.flows);
         self.calm_total = USUAL_MEMORY;
         self.caps.take_over(&handed.caps);
-        // Once an isolation has succeeded, hardly any cap but that of the flood is left.
-        if self.caps.isolated().count() > 1 {
+        if self.caps.has_unconfirmed() {
             self.isolation.resume();
         }
     }
@@ -447,8 +446,9 @@ impl FloodState {
             };
             let has_lasted = self.trouble.losing_for > time_min;
             let flood = suspects::find(&flows, capped_time, has_lasted);
-            // With a hash, a backlog delays some requests far more than others.
-            let flood = flood.filter(|flood| flood.has_grown || !self.has_backlog());
+            // A backlog under a hash, or an isolation, has delayed some far more than others.
+            let are_times_fair = !self.has_backlog() && !self.isolation.has_just_failed();
+            let flood = flood.filter(|flood| flood.has_grown || are_times_fair);
             // A URL that has not changed may be the victim.
             let is_doubtful = flood.is_none_or(|flood| {
                 flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))

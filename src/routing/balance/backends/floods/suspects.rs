@@ -19,7 +19,9 @@ pub(super) const SHARE_MIN: f32 = 1.0 / 12.0;
 /// By this factor, one time or load is far above another.
 const FAR_MORE: f32 = 3.0;
 
-/// A crowd excuses at most this much growth, because it may be a second flood.
+/// With this many times the usual requests, there is a crowd. It excuses at most the second factor,
+/// because it may be another flood.
+pub(super) const CROWD_GROWTH: f32 = 1.3;
 const CROWD_GROWTH_MAX: f32 = 12.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,7 +156,7 @@ impl Suspect {
         if !victims.is_established() || !shares_queue(own, victims, others.iter().copied()) {
             return None;
         }
-        let growth = own.certain_growth() / crowd_growth(others.into_iter());
+        let growth = own.certain_growth() / crowd_growth(others.iter().copied());
         // A client that waits for its responses sends fewer requests when they turn costly.
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
@@ -165,7 +167,9 @@ impl Suspect {
             return None;
         };
         let excess = own.actual.busy * (1.0 - factor.max(FLOOD_FACTOR).recip());
-        (excess > SHARE_MIN * victims.actual.busy).then_some(Suspect {
+        // Patient clients may have filled the backends, and are no victims yet.
+        let gained: f32 = others.iter().map(gain).sum();
+        (excess > SHARE_MIN * victims.actual.busy.max(gained)).then_some(Suspect {
             source,
             kind,
             victims,
@@ -212,12 +216,12 @@ fn shares_queue(own: Demand, victims: Demand, others: impl Iterator<Item = Deman
             && FAR_MORE * own.delay() > victims.delay()
 }
 
-/// Reports whether a URL class is delayed by seconds beside a far larger `suspect`. By the time
+/// Reports whether a URL class is clearly delayed beside a far larger `suspect`. By the time
 /// that patient clients give up, the backlog could take minutes.
 fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
     url.is_established()
         && url.is_piling_up(RECENT)
-        && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 1.0
+        && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 0.5
         && suspect.actual.busy > FAR_MORE * url.actual.busy
 }
 
@@ -226,7 +230,11 @@ fn crowd_growth(urls: impl Iterator<Item = Demand>) -> f32 {
     let crowd: Demand = urls
         .filter(|url| url.is_troubled(0.0) && url.is_established())
         .sum();
-    crowd.certain_growth().clamp(1.0, CROWD_GROWTH_MAX)
+    // If part of a crowd were put down to retries, its patient URLs would stand out.
+    match crowd.certain_growth() {
+        growth if growth > CROWD_GROWTH => crowd.growth().min(CROWD_GROWTH_MAX),
+        growth => growth.max(1.0),
+    }
 }
 
 /// A flood counts as usual if it has grown slowly, or was there before the group had the key.

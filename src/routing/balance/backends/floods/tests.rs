@@ -192,6 +192,42 @@ fn next_process_ends_an_isolation_that_does_not_help() {
     assert!(next.capped().is_empty());
 }
 
+#[test]
+fn next_process_does_not_repeat_an_isolation_that_has_succeeded() {
+    let lost = [0, 1, 2].map(|url| SteadyRequests { url, ..LOST_PAGES });
+    let mut node = ObservingNode::default();
+    node.run(60, &[0, 1, 2].map(|url| SteadyRequests { url, ..PAGES }));
+    node.run(19, &lost);
+    let cleared = [PAGES, lost[1], lost[2]];
+    node.run(20, &cleared);
+    let mut next = ObservingNode::default();
+    next.state.take_over(&node.state.hand_over());
+    next.run(20, &cleared);
+    assert_eq!((node.capped().len(), next.capped().len()), (2, 2));
+}
+
+/// Its recovery passed for the end of a queue, so all other pages kept their caps.
+#[test]
+fn page_that_is_repaired_during_an_isolation_does_not_make_the_others_floods() {
+    let mut streams = [0, 1, 2, 3].map(|url| SteadyRequests {
+        url,
+        is_served: url > 1,
+        ..LOST_PAGES
+    });
+    let mut node = ObservingNode::default();
+    node.run(60, &[0, 1, 2, 3].map(|url| SteadyRequests { url, ..PAGES }));
+    node.run(19, &streams);
+    node.state.add_reports(&[], FloodAlert::Isolation);
+    node.run(2, &streams);
+    assert_eq!(node.capped().len(), 4);
+    streams[0] = PAGES;
+    node.run(10, &streams);
+    for _ in 0..6 {
+        node.run(10, &streams);
+        assert!(node.capped().is_empty(), "{:?}", node.capped());
+    }
+}
+
 /// The backends do not drain while any node sends them all its requests.
 #[test]
 fn node_joins_the_isolation_of_another_but_does_not_repeat_the_invitation() {

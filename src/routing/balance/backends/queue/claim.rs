@@ -137,7 +137,7 @@ impl Claim {
 
 impl UrlName {
     /// Takes the segments of a request target that decide its class, as far as they are short and
-    /// plain. Others may be secrets.
+    /// plain. Others may be secrets, and are shown as `...`.
     #[must_use]
     pub fn new(target: &[u8]) -> UrlName {
         let path = target
@@ -145,12 +145,11 @@ impl UrlName {
             .next()
             .unwrap_or_default();
         let is_plain = |byte: &u8| byte.is_ascii_alphabetic() || b"-._".contains(byte);
-        let bytes = significant_segments(path)
-            .take(2)
-            .take_while(|segment| {
-                segment.len() <= SHOWN_VALUE_BYTES_MAX && segment.iter().all(is_plain)
-            })
-            .flat_map(|segment| b"/".iter().chain(segment));
+        let mut is_shown = true;
+        let bytes = significant_segments(path).take(2).flat_map(|segment| {
+            is_shown &= segment.len() <= SHOWN_VALUE_BYTES_MAX && segment.iter().all(is_plain);
+            b"/".iter().chain(if is_shown { segment } else { b"..." })
+        });
         let mut name = UrlName::default();
         name.0[0] = b'/';
         for (to, byte) in name.0.iter_mut().zip(bytes) {
@@ -342,8 +341,8 @@ mod tests {
     fn url_is_shown_without_ids_secrets_and_hostile_bytes() {
         for (target, shown) in [
             ("/api/v2/search/all?q=a", "/api/search"),
-            ("/reset/abcdefghijklmnopqrstuvwxyz", "/reset"),
-            ("/\x1b[J", "/"),
+            ("/reset/abcdefghijklmnopqrstuvwxyz", "/reset/..."),
+            ("/\x1b[J/secret", "/.../..."),
         ] {
             assert_eq!(UrlName::new(target.as_bytes()).shown(), Some(shown));
         }
