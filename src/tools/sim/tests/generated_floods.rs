@@ -157,7 +157,7 @@ fn generated_floods_do_not_crowd_out_the_pages_again() {
     let mut report = String::new();
     for (onset, failed) in [
         (Onset::Surge, surges),
-        (Onset::CostlierRequests, vec![61065, 61086, 61089, 61178]),
+        (Onset::CostlierRequests, vec![61065, 61089, 61198, 81164]),
         (Onset::PollsTurnIntoWork, vec![62044, 62130, 65016, 65053]),
     ] {
         let seeds = number("WEIR_SEED").map_or(failed, |first| {

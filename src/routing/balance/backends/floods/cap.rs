@@ -418,9 +418,6 @@ impl FloodCap {
     }
 
     fn next_state(&self, review: CapReview) -> CapState {
-        // A backlog hides the cost of a request.
-        let may_be_costly = is_slower(review.recent)
-            && (review.harm > HarmLevel::None || self.since_decrease < 3.0 * IN_USE);
         // These would look harmless: a flood that has just been stopped, one that has not changed,
         // and long polls that have turned into work.
         let is_opaque = self.since_decrease < 2.0 * IN_USE
@@ -429,7 +426,7 @@ impl FloodCap {
         let is_unclear = self.is_isolated()
             && (review.harm > HarmLevel::None || self.is_in_use() || review.is_held());
         let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
-            || may_be_costly
+            || is_slower(review.recent)
             || is_unclear
             || self.is_in_use() && (is_opaque || review.is_idle);
         // Only harm shows the return of a flood that looks as usual.
