@@ -70,7 +70,8 @@ fn draw_scenario(seed: u64, onset: Onset) -> (String, &'static str) {
     let discipline = choices.one_of(&["queue", "queue", "sharing"]);
     let text = format!(
         "warmup = '0s'\nduration = '{END}s'\nnodes.count = {nodes}\n{}\n\
-         backends = [{{ count = {backends}, capacity = {capacity}, discipline = '{discipline}' }}]\n\
+         backends = [{{ count = {backends}, capacity = {capacity}, \
+                        discipline = '{discipline}' }}]\n\
          traffic = {{ rate = {rate:.2}, patience = '{patience}s', kind = [\n{kinds}] }}\n\
          group.requests_max = 'auto'\n",
         work(page, sigma),

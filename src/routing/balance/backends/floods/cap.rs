@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use super::counts::{CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
-use super::findings::Verdict;
+use super::findings::Clearance;
 use super::suspects::{FLOOD_FACTOR, FloodKind, is_slower};
 use crate::backends::attempt::AbandonedWork;
 
@@ -314,11 +314,11 @@ impl FloodCap {
     }
 
     /// Begins to lift it, because its source was a victim.
-    pub(super) fn clear(&mut self, verdict: Verdict) {
+    pub(super) fn clear(&mut self, clearance: Clearance) {
         self.history = CapHistory::Untried;
-        self.state = match verdict {
-            Verdict::Victim => CapState::Lifting,
-            Verdict::Doubtful => CapState::Probation,
+        self.state = match clearance {
+            Clearance::Victim => CapState::Lifting,
+            Clearance::Doubtful => CapState::Probation,
         };
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::cap::FloodCap;
-use super::findings::Verdict;
+use super::findings::Clearance;
 use super::flows::{CountedFlowId, FloodSource};
 use super::suspects::FloodKind;
 
@@ -96,9 +96,11 @@ impl FloodCaps {
     }
 
     /// Lifts the caps of the `cleared` sources. If there are any, confirms all other caps.
-    pub(super) fn lift(&mut self, cleared: &[(FloodSource, Verdict)]) {
-        for (source, verdict) in cleared {
-            self.0.entry(*source).and_modify(|cap| cap.clear(*verdict));
+    pub(super) fn lift(&mut self, cleared: &[(FloodSource, Clearance)]) {
+        for (source, clearance) in cleared {
+            self.0
+                .entry(*source)
+                .and_modify(|cap| cap.clear(*clearance));
             self.0.values_mut().for_each(FloodCap::confirm);
         }
     }

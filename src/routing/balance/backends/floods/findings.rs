@@ -19,7 +19,7 @@ pub(super) struct IsolatedSource {
 
 /// What an isolation has found about a source that takes its usual time again.
 #[derive(Clone, Copy)]
-pub(super) enum Verdict {
+pub(super) enum Clearance {
     Victim,
     /// It is slow and large enough to fill the backends if its requests have turned into work.
     Doubtful,
@@ -28,7 +28,7 @@ pub(super) enum Verdict {
 /// The findings of one isolation.
 #[derive(Default)]
 pub(super) struct Findings {
-    sources: BTreeMap<FloodSource, Finding>,
+    sources: BTreeMap<FloodSource, SourceFinding>,
     /// The response time of all sources when it last fell, and the time since.
     least_time: Option<f32>,
     steady_for: f32,
@@ -37,7 +37,7 @@ pub(super) struct Findings {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Finding {
+struct SourceFinding {
     /// The longest time of its requests since they have been late. Long polls may never be.
     late_time: Option<f32>,
     /// True if its latest responses took their usual time, however long ago they came.
@@ -158,7 +158,7 @@ impl Findings {
         isolated: &[IsolatedSource],
         is_drained: bool,
         is_first: bool,
-    ) -> Option<Verdict> {
+    ) -> Option<Clearance> {
         let was_quick = |own: &IsolatedSource| self.sources[&own.source].was_quick;
         if !(own.is_quick() || is_drained && was_quick(own)) {
             return None;
@@ -169,9 +169,9 @@ impl Findings {
             let is_explained = others.any(|other| is_larger(other) || other.is_costly());
             let is_victim = is_explained || !own.may_have_polled();
             return Some(if is_victim {
-                Verdict::Victim
+                Clearance::Victim
             } else {
-                Verdict::Doubtful
+                Clearance::Doubtful
             });
         }
         let mut work = others.clone().filter(|other| other.is_work());
@@ -182,7 +182,7 @@ impl Findings {
             && work.clone().map(IsolatedSource::demand).sum::<f32>() > 1.5 * own.demand()
             || is_drained && work.any(is_larger);
         if own.is_work() && is_minor {
-            return Some(Verdict::Victim);
+            return Some(Clearance::Victim);
         }
         // A slowdown delays all alike, but is harder to see in slow requests.
         let is_culprit = |other: &IsolatedSource| {
@@ -192,7 +192,7 @@ impl Findings {
                 && other.recent.delay() > FLOOD_FACTOR * own.recent.delay()
         };
         let is_explained = others.any(|other| is_larger(other) || is_culprit(other));
-        (is_drained && is_explained).then_some(Verdict::Doubtful)
+        (is_drained && is_explained).then_some(Clearance::Doubtful)
     }
 
     /// Clears all but the largest source, for an isolation that has found no victim. Returns `None`
@@ -200,7 +200,7 @@ impl Findings {
     pub(super) fn conclude(
         &self,
         isolated: &[IsolatedSource],
-    ) -> Option<Vec<(FloodSource, Verdict)>> {
+    ) -> Option<Vec<(FloodSource, Clearance)>> {
         // The adaptive limit may have removed the delay before the isolation began.
         let is_cured = self.sources.values().any(|finding| finding.was_quick)
             && !isolated.iter().any(|own| is_slower(own.recent));
@@ -209,7 +209,7 @@ impl Findings {
             .map(IsolatedSource::demand)
             .fold(0.0, f32::max);
         let smaller = isolated.iter().filter(|own| own.demand() < largest);
-        let victims: Vec<_> = smaller.map(|own| (own.source, Verdict::Victim)).collect();
+        let victims: Vec<_> = smaller.map(|own| (own.source, Clearance::Victim)).collect();
         ((self.has_helped() || is_cured) && !victims.is_empty()).then_some(victims)
     }
 

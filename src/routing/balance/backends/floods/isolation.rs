@@ -3,14 +3,14 @@
 //! A URL or client that turns costly at its usual rate soon takes no longer than its victims. So
 //! while most clients are lost and nothing stands out, every delayed source gets a cap of at most
 //! its usual requests in flight. Once the backends have drained, the victims take their usual time
-//! again and are cleared. If the delay stays, the backends have become slower, and all these caps end.
+//! again and are cleared. If the delay stays, the backends have become slower, and the caps end.
 //!
 //! The backends drain only if all nodes take part, so the node that begins invites the others.
 
 use std::collections::BTreeMap;
 
 use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts};
-use super::findings::{Findings, IsolatedSource, Verdict};
+use super::findings::{Clearance, Findings, IsolatedSource};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::limit_history::LimitHistory;
 use super::suspects::{CROWD_GROWTH, SHARE_MIN, is_slower};
@@ -146,7 +146,7 @@ impl Isolation {
         &mut self,
         isolated: &[IsolatedSource],
         may_have_backlog: bool,
-    ) -> Option<Vec<(FloodSource, Verdict)>> {
+    ) -> Option<Vec<(FloodSource, Clearance)>> {
         self.findings.record(isolated);
         let recent: Demand = isolated.iter().map(|own| own.recent).sum();
         let delays = isolated.iter().map(|own| own.recent.delay());
@@ -159,7 +159,7 @@ impl Isolation {
             self.findings.postpone();
         }
         let is_over = has_lasted && self.findings.is_steady();
-        let verdicts = isolated.iter().filter_map(|own| {
+        let clearances = isolated.iter().filter_map(|own| {
             // A backlog alone can make long polls that have turned into work take their usual time.
             let is_drained = match self.phase {
                 IsolationPhase::Active if !self.findings.is_witness(own.source) => return None,
@@ -167,12 +167,12 @@ impl Isolation {
                 IsolationPhase::Active => is_over,
                 _ => (RECENT..3.0 * RECENT).contains(&self.lasted),
             };
-            let verdict = self
+            let clearance = self
                 .findings
                 .judge(own, isolated, is_drained, self.count <= 1)?;
-            Some((own.source, verdict))
+            Some((own.source, clearance))
         });
-        let cleared: Vec<_> = verdicts.collect();
+        let cleared: Vec<_> = clearances.collect();
         if self.is_active() && (!cleared.is_empty() || isolated.is_empty()) {
             self.enter(IsolationPhase::Off);
         } else if self.is_active() && is_over {
