@@ -199,7 +199,7 @@ impl PageTimes {
         self.are_calm() && self.lag < ROUND_MAX
     }
 
-    /// If not, harm that follows says nothing about the size of a cap.
+    /// Reports whether they are prompt enough for later harm to show that a cap was too large.
     fn are_well(self) -> bool {
         self.are_seen && self.slowness < FLOOD_FACTOR
     }

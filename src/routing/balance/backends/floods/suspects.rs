@@ -41,7 +41,7 @@ pub(super) struct Suspect {
     pub(super) victims: Demand,
     /// True if it has clearly more requests than usual.
     pub(super) has_grown: bool,
-    /// The backend time beyond what was to be expected.
+    /// Its backend time above the expected amount.
     excess: f32,
     usual_requests: f32,
 }

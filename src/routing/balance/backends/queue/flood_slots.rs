@@ -1,4 +1,4 @@
-//! How many requests each flood may have in flight, and who it is.
+//! The name of each flood, and how many requests it may have in flight.
 
 use std::collections::BTreeMap;
 
