@@ -144,6 +144,10 @@ pub struct RunResult {
     pub weights: Vec<u16>,
     /// The last time at which a node had an adaptive limit.
     pub limited_until: Option<f64>,
+    /// The first time at which a node held requests back, and when the backends had finished those
+    /// from before.
+    pub held_since: Option<f64>,
+    pub drained_at: f64,
 }
 
 /// The longest duration that is recorded exactly: an hour, in microseconds.
@@ -181,6 +185,8 @@ impl RunResult {
             utilisation: Vec::new(),
             weights,
             limited_until: None,
+            held_since: None,
+            drained_at: 0.0,
         }
     }
 

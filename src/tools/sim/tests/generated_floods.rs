@@ -123,14 +123,12 @@ fn draw_flood(choices: &mut Choices, onset: Onset, workers: f64, page: f64) -> S
     }
 }
 
-/// Returns the most seconds for which the pages got under half, after they first got most responses
-/// again. Before that, some backend works off what it got without a limit.
+/// Returns the most seconds for which the pages got under half, after the backends had finished
+/// what they got before weir held anything back. Returns `None` if that took until the flood ended.
 fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize> {
     let (result, requests) = seen(scenario, &weir(scenario, policy), seed);
-    let mut held = requests
-        .iter()
-        .filter(|one| one.waited > 0.05 || one.backend.is_none());
-    let start = held.find(|one| one.arrived > ONSET as f64)?.arrived as usize / PERIOD;
+    let held_since = result.held_since.unwrap_or(ONSET as f64);
+    let start = held_since.max(result.drained_at) as usize;
     // The served requests of each period, and all of them.
     let mut counts = BTreeMap::<usize, (f64, f64)>::new();
     for request in &requests {
@@ -140,26 +138,30 @@ fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize>
             *all += 1.0;
         }
     }
-    let periods = counts.range(start + 1..);
+    let periods = counts.range(start / PERIOD + 1..);
     let shares: Vec<_> = periods.map(|(_, (served, all))| served / all).collect();
-    let recovery = shares
-        .windows(2)
-        .position(|pair| pair[0].min(pair[1]) >= 0.8)?;
-    let outages = shares[recovery..].split(|share| *share >= 0.5);
-    outages.map(|periods| periods.len() * PERIOD).max()
+    let outages = shares.split(|share| *share >= 0.5);
+    let longest = outages.map(|periods| periods.len() * PERIOD).max();
+    longest.filter(|_| start < FLOOD_END)
 }
 
 /// Runs seeds that have failed before, or else `WEIR_SEEDS` of them from `WEIR_SEED`.
 #[test]
 #[ignore = "takes a while"]
-fn generated_floods_do_not_crowd_out_the_pages_again() {
+fn generated_floods_do_not_crowd_out_the_pages() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
-    let surges = vec![25, 187, 251, 402, 527, 600, 30300, 30464, 50233, 70228];
+    let surges = vec![25, 63, 187, 251, 402, 527, 600, 30300, 30464, 50233, 70228];
     let mut report = String::new();
     for (onset, failed) in [
         (Onset::Surge, surges),
-        (Onset::CostlierRequests, vec![61065, 61089, 61198, 81164]),
-        (Onset::PollsTurnIntoWork, vec![62044, 62130, 65016, 65053]),
+        (
+            Onset::CostlierRequests,
+            vec![89, 402, 61065, 61089, 61198, 81164],
+        ),
+        (
+            Onset::PollsTurnIntoWork,
+            vec![145, 168, 436, 62044, 62130, 65016, 65053],
+        ),
     ] {
         let seeds = number("WEIR_SEED").map_or(failed, |first| {
             (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect()
@@ -536,4 +538,25 @@ fn cap_grows_after_a_flood_although_another_page_stays_slower() {
     ));
     let served = run(&scenario, &weir(&scenario, "adaptive"), 1).availability();
     assert!(served > 0.95, "{served}");
+}
+
+/// It had no usual traffic to return to, and each chance wait renewed its cap.
+#[test]
+#[ignore = "takes a while"]
+fn cap_of_a_new_client_ends_once_it_is_served_without_harm() {
+    let scenario = load(&format!(
+        "warmup = '0s'\nduration = '360s'\n{}\n\
+         backends = [{{ capacity = 1000, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 8, patience = '2s', kind = [\n\
+         {{ name = 'polls', url = 7, rate = 3, poll = '5s', patience = '1m' }},\n\
+         {{ name = 'crawler', url = 5, proxied = true, rate = 6, patience = '30s', \
+         at = '80s' }}] }}\n\
+         failure = [{{ kind = 'hang', share = 1.0, at = '{ONSET}s', lasts = '30s' }}]\n\
+         group.requests_max = 'auto'",
+        work(0.2, 0.3),
+    ));
+    for seed in [1, 3] {
+        let end = run(&scenario, &weir(&scenario, "adaptive"), seed).limited_until;
+        assert!(end.is_some_and(|end| end < 180.0), "seed {seed}: {end:?}");
+    }
 }

@@ -177,6 +177,10 @@ impl World<'_> {
                 request.working = false;
             }
         }
+        let held_since = self.outcome.held_since;
+        if held_since.is_some_and(|time| request.handed <= time) {
+            self.outcome.drained_at = self.now;
+        }
         let is_awaited = request.open;
         let has_head = request.has_head;
         if !is_awaited {
@@ -251,10 +255,12 @@ impl World<'_> {
         for balancer in &mut self.balancers {
             let group = balancer.group();
             let status = group.auto_limit().status(group, now_micros);
-            if status.is_some_and(|status| status.phase != LimitPhase::Behind)
-                || group.auto_limit().floods().held_back(now_micros) > 0
-            {
+            let has_floods = group.auto_limit().floods().held_back(now_micros) > 0;
+            if has_floods || status.is_some_and(|status| status.phase != LimitPhase::Behind) {
                 self.outcome.limited_until = Some(self.now);
+            }
+            if has_floods || status.is_some_and(|status| status.enforced_size().is_some()) {
+                self.outcome.held_since.get_or_insert(self.now);
             }
             for check in balancer.tracker.turn(now) {
                 // A new registry numbers the backends in their order, so a slot is an index here.

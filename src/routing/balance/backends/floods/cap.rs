@@ -6,8 +6,11 @@
 
 use std::ops::Range;
 
-use super::counts::{CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
+use super::conduct::Conduct;
+use super::counts::{CURRENT, Demand, POLL_TIME, RECENT};
 use super::findings::Clearance;
+use super::others::{HarmLevel, PageTimes};
+use super::probation::{Probation, ProbationResult};
 use super::suspects::{FLOOD_FACTOR, FloodKind, is_slower};
 use crate::backends::attempt::AbandonedWork;
 
@@ -27,12 +30,7 @@ const CAUTION: f32 = 12.0;
 
 /// The longest round of a cap that is shrinking or has not helped, and of any other.
 const SHORT_ROUND: f32 = 5.0;
-const ROUND_MAX: f32 = 30.0;
-
-/// The pages of the others show no queue below the first multiple of their usual time, and a clear
-/// one above the second.
-const CALM_SLOWNESS: f32 = 1.2;
-const QUEUE_SLOWNESS: f32 = 1.4;
+pub(super) const ROUND_MAX: f32 = 30.0;
 
 /// An isolated source keeps its usual slots. If its requests usually take longer than this, they
 /// may be long polls, and it keeps fewer in proportion.
@@ -41,31 +39,11 @@ const WORK_TIME_MAX: f32 = 0.4;
 /// However long such a source is stopped, it keeps this share of those slots.
 const TRUST_MIN: f32 = 0.4;
 
-/// The cap of a cleared source grows by this share in a second. On probation it begins far lower.
+/// The cap of a cleared source grows by this share in a second.
 const LIFT_RATE: f32 = 0.1;
-const PROBATION_RATE: f32 = 0.25;
 
 /// Longer requests count with this time, because they may be long polls.
 const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
-
-/// What the other clients of the group experience.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum HarmLevel {
-    None,
-    Delays,
-    Losses,
-}
-
-/// The response times of the other clients, which show a queue long before they are late.
-#[derive(Clone, Copy)]
-pub(super) struct PageTimes {
-    /// How many times as long as usual they take.
-    slowness: f32,
-    /// The time after which they show a change.
-    lag: f32,
-    /// False if all victims have caps too.
-    are_seen: bool,
-}
 
 /// What a review has found about a flood.
 #[derive(Clone, Copy)]
@@ -79,12 +57,15 @@ pub(super) struct CapReview {
     pub(super) cost: f32,
     /// Its recent requests through all nodes.
     pub(super) recent: Demand,
+    /// True if any capped source has clearly changed.
+    pub(super) has_culprit: bool,
+    /// The most requests in flight, through all nodes, of a capped source that outweighs it.
+    pub(super) rival_load: Option<f32>,
     /// True if it has hardly any requests. It then keeps its cap against a burst, but one may pass.
     pub(super) has_left: bool,
     pub(super) pages: PageTimes,
-    /// Its usual requests in flight through this node, and its current ones through all nodes.
+    /// Its usual requests in flight through this node.
     pub(super) usual_load: f32,
-    pub(super) load: f32,
     pub(super) request_time: f32,
     /// From 0 to 1, and different on each node.
     pub(super) random: f32,
@@ -107,14 +88,14 @@ pub(super) struct FloodCap {
     debt: f32,
     since_wait: f32,
     since_decrease: f32,
-    /// The time on probation, and the least time that its requests have taken meanwhile.
-    on_probation: f32,
-    probation_time: f32,
+    /// The mean of its current requests in flight through this node.
+    load: f32,
+    conduct: Conduct,
     /// True if an isolation has succeeded without clearing its source.
     is_confirmed: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 enum CapState {
     /// Other clients are giving up.
     Stopped,
@@ -122,7 +103,7 @@ enum CapState {
     /// Its source was a victim. The cap only keeps its waiting requests from being sent at once.
     Lifting,
     /// The same, but it may consist of long polls that have turned into work.
-    Probation,
+    Probation(Probation),
     /// Its source behaves as usual again, so the cap has no effect.
     Dormant,
 }
@@ -136,22 +117,6 @@ enum CapHistory {
     InVain,
 }
 
-impl HarmLevel {
-    /// Judges a URL class by its `recent` and its `current` requests.
-    pub(super) fn new(recent: Demand, current: Demand) -> HarmLevel {
-        let losses = current.excess_losses();
-        if !recent.is_established() {
-            HarmLevel::None
-        } else if recent.loses_clients() && losses > 0.1 * current.actual.judged.min(3.0) {
-            HarmLevel::Losses
-        } else if losses > 0.5 || current.excess_delays() > 1.0 || current.is_piling_up(CURRENT) {
-            HarmLevel::Delays
-        } else {
-            HarmLevel::None
-        }
-    }
-}
-
 impl CapReview {
     fn usual_time(self) -> f32 {
         self.recent.usual.mean_time()
@@ -159,53 +124,13 @@ impl CapReview {
 
     /// Reports whether many of its requests never reach a backend. That shows even on a node that
     /// gets too few of them for any to wait.
-    fn is_held(self) -> bool {
+    pub(super) fn is_held(self) -> bool {
         self.recent.actual.ended < DECREASE * self.recent.actual.arrived
     }
 
     /// Returns the time between two of its requests that end.
     fn gap(self) -> f32 {
         RECENT / (self.recent.actual.ended + 0.5)
-    }
-}
-
-impl PageTimes {
-    /// Takes the recent and the current requests of each URL class, and its time without a queue.
-    pub(super) fn new(urls: impl Iterator<Item = (Demand, Demand, f32)> + Clone) -> PageTimes {
-        let pages =
-            urls.filter(|(url, ..)| url.is_established() && url.usual.mean_time() < LONG_POLL_TIME);
-        let rate: f32 = pages
-            .clone()
-            .map(|(url, ..)| url.actual.arrived / RECENT)
-            .sum();
-        // The fewer the current requests are, the more the earlier ones count.
-        let weight = (3.0 / rate).powi(2).min(1.0);
-        let (mut time, mut usual_time, mut longest) = (0.01, 0.01, 0.0f32);
-        for (recent, mut latest, base_time) in pages {
-            latest += recent * weight;
-            time += latest.actual.arrived * latest.actual.mean_time();
-            usual_time += latest.actual.arrived * base_time;
-            longest = longest.max(recent.usual.mean_time());
-        }
-        PageTimes {
-            slowness: time / usual_time,
-            // It takes about eight requests, and they must first become slower and then end.
-            lag: 2.0 + 2.0 * longest + 8.0 / rate.max(0.1),
-            are_seen: rate > 0.1,
-        }
-    }
-
-    pub(super) fn show_no_queue(self) -> bool {
-        self.are_calm() && self.lag < ROUND_MAX
-    }
-
-    /// Reports whether they are prompt enough for later harm to show that a cap was too large.
-    fn are_well(self) -> bool {
-        self.are_seen && self.slowness < FLOOD_FACTOR
-    }
-
-    fn are_calm(self) -> bool {
-        self.slowness < CALM_SLOWNESS
     }
 }
 
@@ -229,8 +154,8 @@ impl FloodCap {
             debt: 0.0,
             since_wait: 0.0,
             since_decrease: 0.0,
-            on_probation: 0.0,
-            probation_time: f32::INFINITY,
+            load: extra,
+            conduct: Conduct::default(),
             is_confirmed: false,
         }
     }
@@ -258,7 +183,12 @@ impl FloodCap {
     }
 
     pub(super) fn is_lifting(&self) -> bool {
-        matches!(self.state, CapState::Lifting | CapState::Probation)
+        matches!(self.state, CapState::Lifting | CapState::Probation(_))
+    }
+
+    /// Reports whether it can make a request wait.
+    pub(super) fn is_in_force(&self) -> bool {
+        self.state != CapState::Dormant
     }
 
     pub(super) fn is_in_use(&self) -> bool {
@@ -294,13 +224,21 @@ impl FloodCap {
     /// Lets these `seconds` pass, in which the flood had these requests.
     pub(super) fn advance(&mut self, seconds: f32, in_flight: u32, has_waiting: bool) {
         self.since_wait += seconds;
-        if self.state != CapState::Dormant && has_waiting && in_flight >= self.slots() {
+        let is_waiting = self.is_in_force() && has_waiting && in_flight >= self.slots();
+        // Otherwise each chance wait would renew it.
+        if is_waiting && !self.conduct.is_harmless() {
             self.since_wait = 0.0;
         }
+        self.conduct.advance(seconds, is_waiting);
+        self.load += (in_flight as f32 - self.load) * (seconds / SHORT_ROUND).min(1.0);
         let used = (in_flight as f32).min(self.size().ceil());
-        // An isolated source needs requests to be cleared, and mostly waits behind others.
-        let is_probing = self.is_unconfirmed() && self.state == CapState::Stopped;
-        let debt_max = if is_probing { 1.0 } else { REQUEST_TIME_MAX };
+        // A request may have waited behind a backlog, which must not pause its source for minutes.
+        // An isolated source needs further requests to be cleared.
+        let debt_max = if self.is_isolated() && self.state == CapState::Stopped {
+            1.0
+        } else {
+            (ROUND_MAX * self.size()).clamp(1.0, REQUEST_TIME_MAX)
+        };
         self.debt = (self.debt + (used - self.size()) * seconds).clamp(0.0, debt_max);
     }
 
@@ -315,10 +253,14 @@ impl FloodCap {
 
     /// Begins to lift it, because its source was a victim.
     pub(super) fn clear(&mut self, clearance: Clearance) {
-        self.history = CapHistory::Untried;
+        self.has_grown = false;
+        self.conduct = Conduct::default();
         self.state = match clearance {
-            Clearance::Victim => CapState::Lifting,
-            Clearance::Doubtful => CapState::Probation,
+            Clearance::Victim => {
+                self.history = CapHistory::Untried;
+                CapState::Lifting
+            }
+            Clearance::Doubtful => CapState::Probation(Probation::START),
         };
     }
 
@@ -331,16 +273,37 @@ impl FloodCap {
         self.is_isolated() && !self.is_confirmed
     }
 
+    pub(super) fn has_changed(&self) -> bool {
+        self.conduct.has_changed()
+    }
+
+    /// Reports whether the other nodes may rely on it. Several caps can include those of victims.
+    pub(super) fn is_convincing(&self, is_alone: bool) -> bool {
+        self.is_in_use()
+            && !self.conduct.may_be_victim()
+            && (is_alone || self.kind == FloodKind::Changed || self.has_changed())
+    }
+
     pub(super) fn review(&mut self, review: CapReview) {
-        if self.state == CapState::Probation {
-            return self.try_out(review);
-        }
-        if self.is_lifting() {
-            return self.lift(review);
+        match self.state {
+            CapState::Probation(probation) => return self.try_out(probation, review),
+            CapState::Lifting => return self.lift(review),
+            CapState::Stopped | CapState::Open | CapState::Dormant => {}
         }
         let was_stopped = self.state == CapState::Stopped;
         self.state = self.next_state(review);
         self.since_decrease += review.seconds;
+        let stands_out = review.recent.certain_growth() > FLOOD_FACTOR * DECREASE
+            || self.kind == FloodKind::Changed && review.cost > FLOOD_FACTOR;
+        self.conduct
+            .record(review, self.state == CapState::Open, stands_out);
+        if let Some(clearance) = self.clearance(review) {
+            return self.clear(clearance);
+        }
+        // It stays in force, because its source may only be lying low.
+        if self.conduct.is_harmless() && review.harm == HarmLevel::None {
+            self.extra = self.extra.max(2.0 * self.load + self.load.sqrt() + 1.0);
+        }
         // The backends had coped with its usual load, unless that consisted of long polls.
         if review.harm == HarmLevel::None
             && self.history == CapHistory::Untried
@@ -365,7 +328,21 @@ impl FloodCap {
         } else if self.is_enforced()
             && (has_just_stopped || self.since_decrease > round.min(SHORT_ROUND))
         {
-            self.decrease(review.load);
+            self.decrease();
+        }
+    }
+
+    /// Clears a source if a larger flood explains the harm, or if it has become usual again.
+    fn clearance(&self, review: CapReview) -> Option<Clearance> {
+        let may_poll = review.usual_time() >= POLL_TIME;
+        let is_explained = self.has_changed() || review.has_culprit && may_poll;
+        let is_cured = self.is_in_use() && self.conduct.is_usual() && is_explained;
+        if self.state != CapState::Open || !(is_cured || self.conduct.is_victim()) {
+            None
+        } else if may_poll && !self.conduct.may_be_victim() {
+            Some(Clearance::Doubtful)
+        } else {
+            Some(Clearance::Victim)
         }
     }
 
@@ -383,25 +360,23 @@ impl FloodCap {
         }
     }
 
-    /// Lets it grow until it is not needed, or until the source fills the backends again.
-    fn try_out(&mut self, review: CapReview) {
+    fn try_out(&mut self, mut probation: Probation, review: CapReview) {
         self.debt = 0.0;
-        self.on_probation += review.seconds;
         self.has_grown |= review.harm == HarmLevel::None && review.pages.are_well();
         if self.since_wait < CURRENT {
-            self.extra += (self.size() + 0.5) * PROBATION_RATE * review.seconds;
+            self.extra += (self.size() + 0.5) * Probation::growth(review) * review.seconds;
         }
-        self.probation_time = self.probation_time.min(review.request_time);
-        // The other pages need a while to recover from the isolation.
-        let is_queued = review.request_time > 1.6 * self.probation_time.max(review.usual_time())
-            || self.on_probation > RECENT && review.pages.slowness > 2.0 * QUEUE_SLOWNESS;
-        if self.since_wait > CURRENT && !review.is_held() && !is_queued {
-            self.state = CapState::Dormant;
-        } else if is_queued && self.on_probation > SHORT_ROUND || self.on_probation > ROUND_MAX {
-            self.kind = FloodKind::Dominant;
-            self.state = CapState::Open;
-            self.decrease(review.load);
-            self.trust = 0.0;
+        match probation.review(review, self.since_wait, self.has_grown) {
+            None => self.state = CapState::Probation(probation),
+            Some(ProbationResult::Passed) => self.state = CapState::Dormant,
+            Some(ProbationResult::Failed) => {
+                self.kind = FloodKind::Dominant;
+                self.state = CapState::Open;
+                // It has grown quickly, and so overshot by more.
+                self.decrease();
+                self.extra = (self.extra * DECREASE).max(self.extra_min);
+                self.trust = 0.0;
+            }
         }
     }
 
@@ -410,11 +385,11 @@ impl FloodCap {
         self.floor = review.usual_load;
         self.extra =
             self.extra.max(review.usual_load / 2.0).max(1.0) * (1.0 + LIFT_RATE * review.seconds);
-        self.state = if self.since_wait > CURRENT {
-            CapState::Dormant
-        } else {
-            CapState::Lifting
-        };
+        if self.since_wait > CURRENT {
+            // The cap of a victim is not worth remembering.
+            self.state = CapState::Dormant;
+            self.since_wait = f32::INFINITY;
+        }
     }
 
     fn next_state(&self, review: CapReview) -> CapState {
@@ -452,20 +427,22 @@ impl FloodCap {
         if self.since_wait >= round || review.is_idle || is_wasted {
             return;
         }
-        let is_delayed = review.pages.slowness > QUEUE_SLOWNESS;
+        let is_delayed = review.pages.show_queue();
         let quick = review.pages.lag.max(round.min(SHORT_ROUND));
         let cautious = round * CAUTION;
         // If it behaves as usual, the harm may have had another cause. Polls do not show that.
         let is_suspect = self.kind == FloodKind::Changed
             || is_slower(review.recent)
             || review.usual_time() >= POLL_TIME;
+        let is_wary =
+            is_suspect && (self.since_decrease < 2.0 * IN_USE || !review.pages.are_calm());
         let time = match self.history {
             CapHistory::InVain if review.cost < FLOOD_FACTOR && !is_delayed => {
                 round.min(SHORT_ROUND)
             }
             CapHistory::HarmfulAt(size) if is_delayed && self.extra > DECREASE * size => return,
             // As in CUBIC (RFC 9438), it grows quickly again once it is above that size.
-            CapHistory::HarmfulAt(size) if is_suspect && NEAR.contains(&(self.extra / size)) => {
+            CapHistory::HarmfulAt(size) if is_wary && NEAR.contains(&(self.extra / size)) => {
                 cautious
             }
             _ if is_delayed => cautious,
@@ -477,8 +454,8 @@ impl FloodCap {
         self.has_grown |= review.pages.are_well();
     }
 
-    fn decrease(&mut self, load: f32) {
-        self.extra = self.extra.min(2.0 * load + 1.0);
+    fn decrease(&mut self) {
+        self.extra = self.extra.min(1.5 * self.load + 1.0);
         if std::mem::take(&mut self.has_grown) && !self.is_small() {
             self.history = CapHistory::HarmfulAt(self.extra);
         }

@@ -35,10 +35,8 @@ impl FloodCaps {
         self.0.get(&source)
     }
 
-    /// Returns the caps that can make a request wait.
     pub(super) fn in_force(&self) -> impl Iterator<Item = (FloodSource, FloodCap)> {
-        self.iter()
-            .filter(|(_, cap)| cap.is_enforced() || cap.is_lifting())
+        self.iter().filter(|(_, cap)| cap.is_in_force())
     }
 
     /// Returns the floods whose requests have lately waited.
@@ -80,7 +78,8 @@ impl FloodCaps {
     /// does not count for its URL class.
     pub(super) fn counts_for(&self, id: CountedFlowId, source: FloodSource) -> bool {
         let mut before = id.sources().take_while(|own| *own != source);
-        id.is_from(source) && !before.any(|own| self.is_flood(own))
+        let has_cap = |own| self.get(own).is_some_and(FloodCap::is_in_force);
+        id.is_from(source) && !before.any(has_cap)
     }
 
     /// Adds or replaces a cap. If there are too many, it displaces one that is not in use, or else
@@ -101,6 +100,8 @@ impl FloodCaps {
             self.0
                 .entry(*source)
                 .and_modify(|cap| cap.clear(*clearance));
+        }
+        if !cleared.is_empty() {
             self.0.values_mut().for_each(FloodCap::confirm);
         }
     }

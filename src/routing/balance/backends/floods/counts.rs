@@ -63,6 +63,18 @@ impl RequestCounts {
         (self.responses > (self.ended / 8.0).min(1.0)).then(|| self.response_time / self.responses)
     }
 
+    /// Returns the mean time of those that were sent, however few that are.
+    pub(super) fn sent_time(self) -> f32 {
+        self.busy / self.ended.max(0.5)
+    }
+
+    /// Reports whether these requests take clearly longer than the `others`, and would need clearly
+    /// more of the backends if none were held back. A queue delays both, so it keeps that order.
+    pub(super) fn outweighs(self, others: RequestCounts) -> bool {
+        let ratio = self.sent_time() / others.sent_time();
+        ratio > 1.5 && ratio * self.arrived > 1.5 * others.arrived
+    }
+
     /// Returns the recent requests, including the older ones that were still in flight.
     pub(super) fn present(self) -> f32 {
         self.arrived.max(self.busy / RECENT)
@@ -87,7 +99,7 @@ impl RequestCounts {
     /// Returns the counts that these requests would have had if few had exceeded this `time`.
     pub(super) fn within(self, time: f32) -> RequestCounts {
         RequestCounts {
-            ended: self.arrived,
+            ended: self.ended.max(self.arrived),
             busy: self.busy.min(self.arrived * time),
             late: self.late.min(DELAY_MARGIN * self.judged),
             lost: self.lost.min(DELAY_MARGIN * self.judged),

@@ -166,8 +166,8 @@ impl Findings {
         let mut others = isolated.iter().filter(|other| other.source != own.source);
         let is_larger = |other: &IsolatedSource| other.demand() > own.demand();
         if own.usual_time() < POLL_TIME {
-            let is_explained = others.any(|other| is_larger(other) || other.is_costly());
-            let is_victim = is_explained || !own.may_have_polled();
+            let is_victim = !own.may_have_polled()
+                || others.any(|other| other.recent.actual.outweighs(own.recent.actual));
             return Some(if is_victim {
                 Clearance::Victim
             } else {
@@ -209,8 +209,13 @@ impl Findings {
             .map(IsolatedSource::demand)
             .fold(0.0, f32::max);
         let smaller = isolated.iter().filter(|own| own.demand() < largest);
-        let victims: Vec<_> = smaller.map(|own| (own.source, Clearance::Victim)).collect();
-        ((self.has_helped() || is_cured) && !victims.is_empty()).then_some(victims)
+        let victims: Vec<_> = smaller
+            .map(|own| (own.source, Clearance::Doubtful))
+            .collect();
+        let busy = isolated
+            .iter()
+            .filter(|own| own.recent.actual.arrived > CHANCE);
+        ((self.has_helped() || is_cured) && busy.count() > 1).then_some(victims)
     }
 
     /// A queue delays all sources, so half of them must improve. One may just have been repaired.

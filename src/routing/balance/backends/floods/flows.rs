@@ -166,6 +166,27 @@ impl CountedFlows {
         (self.local_arrivals + 1.0) / (all + 1.0)
     }
 
+    /// Returns the client that usually has most of the backend time of a URL class, if its requests
+    /// take far longer than those of the others, and the time of these.
+    pub(super) fn slow_client(&self, url: UrlId) -> Option<(u16, f32)> {
+        let first = CountedFlowId { url, client: None };
+        let flows = self
+            .flows
+            .range(first..)
+            .take_while(|(id, _)| id.url == url);
+        let flows = flows.map(|(id, flow)| (id.client, flow.recent));
+        let (client, own) = flows
+            .clone()
+            .max_by(|(_, one), (_, other)| one.usual.busy.total_cmp(&other.usual.busy))?;
+        let others: Demand = flows
+            .filter(|(other, _)| *other != client)
+            .map(|(_, demand)| demand)
+            .sum();
+        let time = others.usual.mean_time();
+        let stands_out = own.usual.busy > others.usual.busy && own.usual.mean_time() > 2.0 * time;
+        (stands_out && others.is_established()).then_some((client?, time))
+    }
+
     /// Reports whether this node has had no requests for about a minute, or none at all.
     pub(super) fn is_idle(&self) -> bool {
         self.local_arrivals < 0.001

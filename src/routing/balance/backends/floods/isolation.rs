@@ -64,8 +64,8 @@ impl Isolation {
         self.is_active() && self.inviting_for > 0.0
     }
 
-    pub(super) fn has_just_failed(&self) -> bool {
-        matches!(self.phase, IsolationPhase::Failed(_)) && self.lasted < 4.0 * RECENT
+    pub(super) fn has_just_ended(&self) -> bool {
+        self.count > 0 && !self.is_active() && self.lasted < 4.0 * RECENT
     }
 
     pub(super) fn invite(&mut self) {
@@ -101,7 +101,7 @@ impl Isolation {
         has_backlog: bool,
         limit: &LimitHistory,
     ) -> Vec<FloodSource> {
-        let sources = delayed_sources(flows);
+        let mut sources = find_sources(flows, is_delayed);
         let delayed: Demand = sources.values().copied().sum();
         if self.is_active() {
             if !sources.is_empty() && self.lasted < 4.0 * RECENT {
@@ -109,11 +109,13 @@ impl Isolation {
             }
         } else {
             let is_severe = |Demand { actual, usual }| {
-                // Requests that wait for the limit in vain only show that it works.
+                // At first, requests that wait for the limit in vain only show that it works.
                 let unsent = (actual.arrived - actual.ended).max(0.0);
-                let has_limit_failed = limit.limited_for() > 2.0 * RECENT
-                    && actual.mean_time() > LIMITED_SLOWNESS_MAX * usual.mean_time()
+                let is_still_queued = actual.mean_time() > LIMITED_SLOWNESS_MAX * usual.mean_time()
                     && actual.lost - unsent > LOST_SHARE_IN_QUEUE * actual.judged;
+                let is_still_lost = actual.lost_share() > 2.0 * LOST_SHARE_IN_QUEUE;
+                let has_limit_failed = is_still_queued && limit.limited_for() > 2.0 * RECENT
+                    || is_still_lost && limit.limited_for() > 4.0 * RECENT;
                 if has_backlog {
                     actual.lost_share() > LOST_SHARE_IN_BACKLOG
                 } else {
@@ -132,11 +134,18 @@ impl Isolation {
             // A drain of the adaptive limit is the same experiment, and need not be repeated.
             self.lasted = limit.drained_for();
         }
+        // Long polls that have turned into work can fill a queue without taking longer.
+        if limit.has_seen_queue() {
+            sources = find_sources(flows, |url| {
+                is_delayed(url) || url.usual.mean_time() >= POLL_TIME
+            });
+        }
         sources.into_keys().collect()
     }
 
     /// Continues the isolation of a previous process.
     pub(super) fn resume(&mut self) {
+        self.count = 1;
         self.enter(IsolationPhase::Active);
     }
 
@@ -229,11 +238,14 @@ fn crowds_out(
     })
 }
 
-/// Returns the busy clients of the delayed URL classes, and the rest of those classes. A client of
+/// Returns the busy clients of the chosen URL classes, and the rest of those classes. A client of
 /// several classes may be a proxy, so it counts for each of them.
-fn delayed_sources(flows: &[(CountedFlowId, Demand)]) -> BTreeMap<FloodSource, Demand> {
+fn find_sources(
+    flows: &[(CountedFlowId, Demand)],
+    is_chosen: impl Fn(Demand) -> bool,
+) -> BTreeMap<FloodSource, Demand> {
     let mut urls = by_url(flows.iter().copied());
-    urls.retain(|_, url| url.has_settled() && is_delayed(*url));
+    urls.retain(|_, url| url.has_settled() && is_chosen(*url));
     let all: Demand = urls.values().copied().sum();
     let flows = flows.iter().filter(|(id, _)| urls.contains_key(&id.url));
     let mut clients = BTreeMap::<u16, Demand>::new();

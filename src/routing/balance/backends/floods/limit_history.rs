@@ -43,6 +43,11 @@ impl LimitHistory {
         self.limiting.left > 0.0
     }
 
+    /// Reports whether it has proved a queue, or is draining one.
+    pub(super) fn has_seen_queue(&self) -> bool {
+        self.has_proved_queue() || self.draining.left > 0.0
+    }
+
     pub(super) fn limited_for(&self) -> f32 {
         let since_end = PROOF_MEMORY - self.limiting.left;
         (self.limiting.lasted - since_end).max(0.0)

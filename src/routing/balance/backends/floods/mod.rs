@@ -8,11 +8,15 @@
 
 mod cap;
 mod caps;
+mod conduct;
 mod counts;
 mod findings;
 mod flows;
 mod isolation;
 mod limit_history;
+mod others;
+mod peers;
+mod probation;
 mod state;
 mod suspects;
 #[cfg(test)]

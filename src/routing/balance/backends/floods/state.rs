@@ -8,17 +8,21 @@ use serde::{Deserialize, Serialize};
 use weir_base::key_load::{DemandReport, FloodAlert};
 use weir_state::LimitPhase;
 
-use super::cap::{CapReview, FloodCap, HarmLevel, PageTimes};
+use super::cap::{CapReview, FloodCap};
 use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
-use super::counts::{CHANCE, CURRENT, Demand, POLL_TIME, RECENT, merge_quiet};
+use super::counts::{CHANCE, CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, merge_quiet};
 use super::findings::IsolatedSource;
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
 use super::isolation::Isolation;
 use super::limit_history::LimitHistory;
-use super::suspects::{self, FloodKind, SHARE_MIN, Suspect, cost_factor, is_surging_client};
-use super::url_times::{KnownClass, STEADY, UrlTimes};
+use super::others::{HarmLevel, OtherClients};
+use super::peers::PeerFloods;
+use super::suspects::{
+    self, FLOOD_FACTOR, FloodKind, SHARE_MIN, Suspect, cost_factor, is_surging_client,
+};
+use super::url_times::{KnownClass, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::UrlClass;
 use crate::backends::queue::claim::KeyIndex;
@@ -26,9 +30,6 @@ use crate::backends::queue::claim::KeyIndex;
 /// The interval of the reviews, and the precision of the pauses of fractional caps.
 pub(super) const REVIEW_MICROS: u64 = 500_000;
 const STEP_MICROS: u64 = 20_000;
-
-/// The alert of another node counts for this long.
-const PEER_ALERT_MICROS: u64 = 5_000_000;
 
 /// If a flood has left requests that weir has stopped waiting for, they explain delays for this
 /// long.
@@ -45,6 +46,7 @@ pub(super) struct FloodState {
     caps: FloodCaps,
     isolation: Isolation,
     limit: LimitHistory,
+    peers: PeerFloods,
     /// The times of the latest event, step, review and request.
     now_micros: u64,
     stepped_micros: u64,
@@ -52,7 +54,6 @@ pub(super) struct FloodState {
     arrived_micros: u64,
     /// Until when the backends may still work on abandoned requests of a flood.
     backlog_end_micros: u64,
-    peer_alert_end_micros: u64,
     /// For how long it has observed the group.
     age: f32,
     /// The time for which it has seen the group without trouble.
@@ -152,7 +153,7 @@ impl FloodState {
     }
 
     pub(super) fn must_report(&self) -> bool {
-        self.is_alert() || self.now_micros < self.peer_alert_end_micros
+        self.is_alert() || self.peers.are_alert()
     }
 
     pub(super) fn take_reports(&mut self) -> Vec<DemandReport> {
@@ -162,7 +163,8 @@ impl FloodState {
                 .caps
                 .get(FloodSource::from_report(report))
                 .is_some_and(|cap| {
-                    cap.is_in_use() && !(cap.is_isolated() && self.isolation.is_active())
+                    cap.is_convincing(self.held_back() == 1)
+                        && !(cap.is_isolated() && self.isolation.is_active())
                 });
         }
         reports
@@ -173,18 +175,12 @@ impl FloodState {
             self.isolation.invite();
         }
         if alert != FloodAlert::None {
-            self.peer_alert_end_micros = self.now_micros + PEER_ALERT_MICROS;
+            self.peers.note_alert();
         }
         for report in reports {
             self.flows.add_report(report);
-            // Only a new node trusts the others, so that they cannot keep each other's caps alive.
-            let source = FloodSource::from_report(report);
-            if report.is_flood && !self.has_seen_calm() && self.caps.get(source).is_none() {
-                self.flows.forget_usual(source);
-                self.caps.set(
-                    source,
-                    FloodCap::new(FloodKind::Changed, CAP_MIN * CAP_SHARE_MIN, 0.0),
-                );
+            if report.is_flood {
+                self.peers.note_flood(FloodSource::from_report(report));
             }
         }
     }
@@ -258,7 +254,7 @@ impl FloodState {
         let late_after = self
             .urls
             .get(&request.flow.id.url)
-            .and_then(UrlTimes::late_after);
+            .and_then(|times| times.late_for(request.flow.id.client));
         if late_after.is_some_and(|time| self.seconds_since(request.arrived_micros) > 0.8 * time) {
             self.judge(request, true);
             self.flows.flow_mut(request.flow).new.lost += request.weight as f32;
@@ -270,13 +266,15 @@ impl FloodState {
         request.left_micros = None;
         if let Some(times) = self.urls.get(&request.flow.id.url)
             && let Some(sent_micros) = request.sent_micros
-            && !times.is_cache_hit(took)
+            && !times.is_cache_hit(request.flow.id.client, took)
         {
             let queued = sent_micros.saturating_sub(request.arrived_micros) as f32 / 1e6;
             if !request.is_judged {
                 self.judge(
                     request,
-                    times.late_after().is_some_and(|time| queued + took > time),
+                    times
+                        .late_for(request.flow.id.client)
+                        .is_some_and(|time| queued + took > time),
                 );
             }
             let counts = &mut self.flows.flow_mut(request.flow).new;
@@ -318,7 +316,6 @@ impl FloodState {
             self.stepped_micros = now_micros;
             self.reviewed_micros = now_micros;
             self.backlog_end_micros = 0;
-            self.peer_alert_end_micros = 0;
         }
         self.now_micros = self.now_micros.max(now_micros);
         if self.now_micros < self.stepped_micros + STEP_MICROS {
@@ -364,7 +361,8 @@ impl FloodState {
         // Those under the adaptive limit come from a queue.
         let has_lasted = self.trouble.late_for > USUAL_MEMORY.min(0.4 * self.age)
             && !self.limit.has_proved_queue();
-        let is_usual = !self.caps.has_floods() && (self.trouble.late_for == 0.0 || has_lasted);
+        let is_usual =
+            self.caps.in_force().next().is_none() && (self.trouble.late_for == 0.0 || has_lasted);
         let has_seen_calm = self.has_seen_calm();
         let capped = self.caps.capped_clients();
         self.flows.review(seconds, is_usual, &capped, |url| {
@@ -381,26 +379,32 @@ impl FloodState {
             }
             self.find_floods();
         }
+        self.adopt_floods();
+        self.peers.advance(seconds);
         self.narrow_caps();
         self.look_for_slowdown(seconds);
         self.review_isolation(seconds);
-        let others = self.others(|flow| flow.recent);
+        let others = self.others();
         self.review_caps(seconds, &others);
         self.caps.remove_forgotten();
         if self.caps.has_floods() && self.harm() == HarmLevel::None {
-            self.flows.follow_rates(&others, seconds, |id| {
+            self.flows.follow_rates(&others.recent, seconds, |id| {
                 id.sources().any(|source| self.caps.get(source).is_some())
             });
         }
         for (url, times) in &mut self.urls {
-            let recent = others.get(url).copied().unwrap_or_default();
+            let recent = others.recent.get(url).copied().unwrap_or_default();
+            times.set_apart(self.flows.slow_client(*url));
             times.review(recent, seconds, is_usual, self.age);
         }
     }
 
     fn look_for_trouble(&mut self, seconds: f32) {
-        let urls = by_url(self.flows.iter().map(|(id, flow)| (id, flow.recent)));
-        let urls = merge_quiet(urls.into_values());
+        let flows = self.flows.iter().map(|(id, flow)| (id, flow.recent));
+        let mut urls = merge_quiet(by_url(flows.clone()).into_values());
+        // The many requests of a surging client would hide the delay of the others.
+        let steady = flows.filter(|(id, recent)| !is_surging_client(*id, *recent));
+        urls.extend(merge_quiet(by_url(steady).into_values()));
         self.trouble.is_present = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
         let is_late = urls
             .iter()
@@ -447,7 +451,7 @@ impl FloodState {
             let has_lasted = self.trouble.losing_for > time_min;
             let flood = suspects::find(&flows, capped_time, has_lasted);
             // A backlog under a hash, or an isolation, has delayed some far more than others.
-            let are_times_fair = !self.has_backlog() && !self.isolation.has_just_failed();
+            let are_times_fair = !self.has_backlog() && !self.isolation.has_just_ended();
             let flood = flood.filter(|flood| flood.has_grown || are_times_fair);
             // A URL that has not changed may be the victim.
             let is_doubtful = flood.is_none_or(|flood| {
@@ -465,6 +469,45 @@ impl FloodState {
             self.flows.discard_pending();
             self.caps.set(flood.source, self.first_cap(flood));
         }
+    }
+
+    /// Caps the floods that other nodes have found. Once some nodes hold a flood back, it may no
+    /// longer stand out for the rest, which can still fill the backends with it.
+    fn adopt_floods(&mut self) {
+        let floods: Vec<_> = self.peers.floods().collect();
+        let is_new = !self.has_seen_calm();
+        // Without a condition, the nodes could keep each other's caps alive.
+        let is_harmed = !floods.is_empty() && self.loses_uncapped_clients();
+        for source in floods {
+            let is_needed = is_harmed || is_new && self.caps.get(source).is_none();
+            if !is_needed || self.caps.get(source).is_some_and(FloodCap::is_in_force) {
+                continue;
+            }
+            if is_new {
+                self.flows.forget_usual(source);
+            }
+            let kind = if self.demand(source, |flow| flow.recent).growth() > FLOOD_FACTOR {
+                FloodKind::Changed
+            } else {
+                FloodKind::Dominant
+            };
+            let least = CAP_MIN * self.flows.local_share();
+            self.flows.discard_pending();
+            self.caps.set(source, FloodCap::new(kind, least, 0.0));
+        }
+    }
+
+    /// Reports whether clients are being lost that no node holds back.
+    fn loses_uncapped_clients(&self) -> bool {
+        let is_held = |source| self.caps.is_flood(source) || self.peers.hold_back(source);
+        let uncapped = self
+            .flows
+            .iter()
+            .filter(|(id, _)| !id.sources().any(is_held));
+        let urls = merge_quiet(OtherClients::new(uncapped).recent.into_values());
+        self.trouble.losing_for > CURRENT
+            && self.harm() == HarmLevel::Losses
+            && urls.into_iter().any(Demand::loses_clients)
     }
 
     /// A flood resumes with what its current responses would need without a queue.
@@ -545,9 +588,9 @@ impl FloodState {
             return;
         }
         self.trouble.in_vain_for = 0.0;
-        let current = self.others(|flow| flow.current);
+        let OtherClients { recent, current } = self.others();
         let mut load = 0.0;
-        for (url, recent) in self.others(|flow| flow.recent) {
+        for (url, recent) in recent {
             if let Some(times) = self.urls.get_mut(&url)
                 && recent.is_troubled(0.0)
             {
@@ -583,32 +626,33 @@ impl FloodState {
             && 4.0 * (floods.actual.busy - 1.5 * usual) <= others.actual.busy
     }
 
-    fn review_caps(&mut self, seconds: f32, others: &BTreeMap<UrlId, Demand>) {
+    fn review_caps(&mut self, seconds: f32, others: &OtherClients) {
         if self.caps.iter().next().is_none() {
             return;
         }
         let harm = self.harm();
         let share = self.flows.local_share();
-        let current = self.others(|flow| flow.current);
-        let pages = PageTimes::new(others.iter().filter_map(|(url, recent)| {
-            Some((*recent, current[url], self.urls.get(url)?.base_time()?))
-        }));
+        let pages = others.page_times(&self.urls);
         if harm == HarmLevel::None && pages.show_no_queue() {
             self.backlog_end_micros = 0;
         }
+        let has_culprit = self.caps.in_use().any(|(_, cap)| cap.has_changed());
+        let rivals: Vec<_> = self
+            .caps
+            .in_force()
+            .filter_map(|(source, cap)| {
+                let recent = self.demand(source, |flow| flow.recent);
+                let may_be_polls = recent.usual.mean_time() >= LONG_POLL_TIME && !cap.has_changed();
+                (!may_be_polls).then_some(recent.actual)
+            })
+            .collect();
         for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {
             let recent = self.demand(source, |flow| flow.recent);
             let current = self.demand(source, |flow| flow.current);
             // Its waiting requests must not all be released at once.
             let waiting: u32 = self.flows_of(source).map(|flow| flow.waiting).sum();
             let backlog = 2.0 * waiting as f32 / share / recent.usual.arrived.max(f32::EPSILON);
-            let quickest = others
-                .iter()
-                .filter(|(url, demand)| {
-                    FloodSource::Url(**url) != source && demand.is_established()
-                })
-                .map(|(_, demand)| *demand)
-                .min_by(|one, other| one.usual.mean_time().total_cmp(&other.usual.mean_time()));
+            let quickest = others.quickest(source);
             // The recent requests matter only while hardly any current one has ended.
             let mut latest = current.actual;
             latest += recent.actual * 0.03;
@@ -620,10 +664,15 @@ impl FloodState {
                     .max(recent.growth() / quickest.map_or(1.0, Demand::certain_growth).max(1.0)),
                 cost: quickest.map_or(1.0, |others| cost_factor(recent, others)),
                 recent,
+                has_culprit,
+                rival_load: rivals
+                    .iter()
+                    .filter(|rival| rival.outweighs(recent.actual))
+                    .map(|rival| rival.busy / RECENT)
+                    .reduce(f32::max),
                 has_left: recent.actual.present() + waiting as f32 / share < CHANCE,
                 pages,
                 usual_load: recent.usual.busy / RECENT * share,
-                load: current.actual.busy / CURRENT,
                 request_time: latest.busy / latest.ended.max(f32::EPSILON),
                 random: super::random_share(self.arrived_micros),
             });
@@ -631,54 +680,22 @@ impl FloodState {
         }
     }
 
-    /// Returns the worst harm to any URL class that floods may be to blame for.
     fn harm(&self) -> HarmLevel {
         // The victims have caps too.
         if self.isolation.is_active() {
-            return HarmLevel::Losses;
+            HarmLevel::Losses
+        } else {
+            self.others().harm(&self.urls)
         }
-        let recent = self.others(|flow| flow.recent);
-        let mut worst = HarmLevel::None;
-        let mut quiet = (Demand::default(), Demand::default());
-        for (url, current) in self.others(|flow| flow.current) {
-            let is_excused = self
-                .urls
-                .get(&url)
-                .is_some_and(|times| times.has_slowdown() || times.has_recovered(current.actual));
-            if is_excused {
-                continue;
-            }
-            if recent[&url].is_quiet() {
-                quiet.0 += recent[&url];
-                quiet.1 += current;
-            } else {
-                let harm = HarmLevel::new(recent[&url], current);
-                if harm == HarmLevel::Losses || !self.is_late_alone(recent[&url], &recent) {
-                    worst = worst.max(harm);
-                }
-            }
-        }
-        worst.max(HarmLevel::new(quiet.0, quiet.1))
     }
 
-    /// Reports whether an earlier victim among the `others` shows that the queue has gone.
-    fn is_late_alone(&self, late: Demand, others: &BTreeMap<UrlId, Demand>) -> bool {
-        others.iter().any(|(url, other)| {
-            let margin = (STEADY.end - 1.0) * other.usual.mean_time();
-            self.urls.get(url).and_then(UrlTimes::base_time).is_some()
-                && !other.is_quiet()
-                && other.delay() < margin
-                && 4.0 * margin < late.delay()
-        })
-    }
-
-    /// Returns the requests of each URL class in a `period`, without those of floods.
-    fn others(&self, period: fn(&CountedFlow) -> Demand) -> BTreeMap<UrlId, Demand> {
-        let others = self
-            .flows
-            .iter()
-            .filter(|(id, flow)| !self.caps.is_capped(*id) && !is_surging_client(*id, flow.recent));
-        by_url(others.map(|(id, flow)| (id, period(flow))))
+    fn others(&self) -> OtherClients {
+        // The losses of a former flood come from the caps that other nodes still have.
+        let was_flood = |source| self.caps.get(source).is_some() && self.peers.hold_back(source);
+        OtherClients::new(self.flows.iter().filter(|(id, flow)| {
+            let is_flood = self.caps.is_capped(*id) || id.sources().any(was_flood);
+            !is_flood && !is_surging_client(*id, flow.recent)
+        }))
     }
 
     /// Returns the flows that count against the cap of a `source`.

@@ -211,9 +211,11 @@ fn is_significant(source: FloodSource, recent: RequestCounts) -> bool {
 fn shares_queue(own: Demand, victims: Demand, others: impl Iterator<Item = Demand>) -> bool {
     let healthy: Demand = others.filter(|url| url.is_healthy_page()).sum();
     let is_widespread = healthy.usual.responses < victims.usual.responses;
+    let is_wasted = own.actual.left_share() > 0.8;
     own.actual.late_share() > 0.5
-        || (is_widespread || own.actual.left_share() > 0.8)
-            && FAR_MORE * own.delay() > victims.delay()
+        || (is_widespread || is_wasted) && FAR_MORE * own.delay() > victims.delay()
+        // A shared CPU delays its cheap requests far less.
+        || is_widespread && is_wasted && own.actual.busy > victims.actual.busy
 }
 
 /// Reports whether a URL class is clearly delayed beside a far larger `suspect`. By the time

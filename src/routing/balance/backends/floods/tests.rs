@@ -144,13 +144,21 @@ fn next_process_keeps_the_cap() {
 }
 
 #[test]
-fn only_a_new_node_adopts_the_caps_of_another() {
-    let reports = ObservingNode::flooded().state.take_reports();
-    for (seconds, expected) in [(2, &[FLOODER][..]), (30, &[])] {
+fn only_a_new_or_harmed_node_adopts_the_caps_of_another() {
+    let mut reports = ObservingNode::flooded().state.take_reports();
+    // Without the counts, the node cannot find the flood by itself.
+    for report in &mut reports {
+        report.actual = Default::default();
+    }
+    for (seconds, pages, is_adopted) in
+        [(2, PAGES, true), (30, PAGES, false), (30, LOST_PAGES, true)]
+    {
         let mut node = ObservingNode::default();
         node.run(seconds, &[PAGES]);
+        node.run(4, &[pages]);
         node.state.add_reports(&reports, FloodAlert::Trouble);
-        assert_eq!(node.capped(), expected);
+        node.run(1, &[pages]);
+        assert_eq!(node.capped() == [FLOODER], is_adopted, "after {seconds} s");
     }
 }
 

@@ -45,6 +45,8 @@ pub(super) struct UrlTimes {
     known: KnownClass,
     /// The usual time, which rises only slowly, and only while all is well.
     usual: Option<f32>,
+    /// A client whose slow requests inflate that time, and the usual time of all others.
+    without_client: Option<(u16, f32)>,
     /// The prompt responses on this node since the last late request, apart from floods.
     prompt_run: f32,
     /// The least time that its requests have lately taken, but no less than usual. `None` unless it
@@ -73,12 +75,17 @@ fn is_within(range: Range<f32>, requests: RequestCounts, earlier: f32) -> bool {
     (range.start / noise..range.end * noise).contains(&(requests.mean_time() / earlier))
 }
 
+fn late_time(usual: f32) -> f32 {
+    late_after(Duration::from_secs_f32(usual)).as_secs_f32()
+}
+
 impl UrlTimes {
     pub(super) fn new(known: KnownClass) -> UrlTimes {
         UrlTimes {
             first: known,
             known,
             usual: None,
+            without_client: None,
             prompt_run: 0.0,
             base_time: None,
             slowdown: Slowdown::None,
@@ -100,13 +107,31 @@ impl UrlTimes {
         self.usual
     }
 
-    pub(super) fn is_cache_hit(&self, took: f32) -> bool {
-        self.usual.is_some_and(|usual| took < usual / 2.0)
+    /// Records the usual time of the class without its heaviest `client`. Its long polls must not
+    /// make the pages of the others look prompt, or like cache hits.
+    pub(super) fn set_apart(&mut self, client_and_time: Option<(u16, f32)>) {
+        self.without_client = client_and_time;
     }
 
-    /// Returns the time after which a request is late.
-    pub(super) fn late_after(&self) -> Option<f32> {
-        Some(late_after(Duration::from_secs_f32(self.usual?)).as_secs_f32())
+    pub(super) fn is_cache_hit(&self, client: Option<u16>, took: f32) -> bool {
+        self.usual_for(client)
+            .is_some_and(|usual| took < usual / 2.0)
+    }
+
+    /// Returns the time after which a request of a `client` is late.
+    pub(super) fn late_for(&self, client: Option<u16>) -> Option<f32> {
+        self.usual_for(client).map(late_time)
+    }
+
+    fn late_after(&self) -> Option<f32> {
+        self.usual.map(late_time)
+    }
+
+    fn usual_for(&self, client: Option<u16>) -> Option<f32> {
+        match self.without_client {
+            Some((heavy, time)) if client != Some(heavy) => Some(self.usual?.min(time)),
+            _ => self.usual,
+        }
     }
 
     /// Returns what can become usual. Unless flood control `has_seen_calm`, it may have begun in
