@@ -234,7 +234,7 @@ impl FloodCap {
         let used = (in_flight as f32).min(self.size().ceil());
         // A request may have waited behind a backlog, which must not pause its source for minutes.
         // An isolated source needs further requests to be cleared.
-        let debt_max = if self.is_isolated() && self.state == CapState::Stopped {
+        let debt_max = if self.is_unconfirmed() && self.state == CapState::Stopped {
             1.0
         } else {
             (ROUND_MAX * self.size()).clamp(1.0, REQUEST_TIME_MAX)
