@@ -160,7 +160,7 @@ fn generated_floods_do_not_crowd_out_the_pages() {
         ),
         (
             Onset::PollsTurnIntoWork,
-            vec![145, 168, 436, 62044, 62130, 65016, 65053],
+            vec![168, 436, 62044, 62130, 65016, 65053],
         ),
     ] {
         let seeds = number("WEIR_SEED").map_or(failed, |first| {

@@ -163,7 +163,15 @@ impl Findings {
         if !(own.is_quick() || is_drained && was_quick(own)) {
             return None;
         }
-        let mut others = isolated.iter().filter(|other| other.source != own.source);
+        // A page whose latest response came from behind the backlog only looks large and costly.
+        let is_measured = |other: &IsolatedSource| {
+            self.sources[&other.source]
+                .has_improved
+                .unwrap_or(!other.is_work())
+        };
+        let mut others = isolated
+            .iter()
+            .filter(|other| other.source != own.source && is_measured(other));
         let is_larger = |other: &IsolatedSource| other.demand() > own.demand();
         if own.usual_time() < POLL_TIME {
             let is_victim = !own.may_have_polled()
