@@ -4,7 +4,7 @@
 //! |---|---|
 //! | is served in full without harm | a new crawler keeps its cap for minutes after an outage |
 //! | is outweighed by a larger flood | a page stays capped for as long as that flood lasts |
-//! | had changed, and is usual again | its long polls wait for a minute or two longer |
+//! | had changed, and is usual again | its long polls wait until the cap has grown slowly |
 //!
 //! Rejected: probation for every source that has looked usual for a while. It released long polls
 //! that had turned into work, and quiet sites noticed too late.

@@ -379,8 +379,10 @@ impl FloodState {
             }
             self.find_floods();
         }
-        self.adopt_floods();
         self.peers.advance(seconds);
+        if !self.urls.is_empty() {
+            self.adopt_floods();
+        }
         self.narrow_caps();
         self.look_for_slowdown(seconds);
         self.review_isolation(seconds);

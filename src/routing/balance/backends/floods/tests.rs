@@ -268,6 +268,14 @@ fn no_cap_returns_after_the_key_is_removed() {
     node.state.turn_off();
     node.run(2, &[]);
     assert!(node.capped().is_empty());
+
+    let reports = ObservingNode::flooded().state.take_reports();
+    let mut new = ObservingNode::default();
+    new.run(2, &[PAGES]);
+    new.state.add_reports(&reports, FloodAlert::Trouble);
+    new.state.turn_off();
+    new.run(2, &[]);
+    assert!(new.capped().is_empty());
 }
 
 #[test]
