@@ -124,7 +124,8 @@ fn draw_flood(choices: &mut Choices, onset: Onset, workers: f64, page: f64) -> S
 }
 
 /// Returns the most seconds for which the pages got under half, after the backends had finished
-/// what they got before weir held anything back. Returns `None` if that took until the flood ended.
+/// what they got before weir held anything back. Returns `None` if that took until the flood ended,
+/// or if the pages never got most responses again.
 fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize> {
     let (result, requests) = seen(scenario, &weir(scenario, policy), seed);
     let held_since = result.held_since.unwrap_or(ONSET as f64);
@@ -142,7 +143,12 @@ fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize>
     let shares: Vec<_> = periods.map(|(_, (served, all))| served / all).collect();
     let outages = shares.split(|share| *share >= 0.5);
     let longest = outages.map(|periods| periods.len() * PERIOD).max();
-    longest.filter(|_| start < FLOOD_END)
+    let has_recovered = shares.windows(2).any(|pair| pair[0].min(pair[1]) >= 0.8);
+    if start < FLOOD_END && has_recovered {
+        longest
+    } else {
+        None
+    }
 }
 
 /// Runs seeds that have failed before, or else `WEIR_SEEDS` of them from `WEIR_SEED`.
