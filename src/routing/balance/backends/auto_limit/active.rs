@@ -481,7 +481,10 @@ impl ActiveLimit {
     pub(super) fn conclusion(&self, now: Duration) -> Option<Conclusion> {
         // Without a response, this node knows less than one that still needs the limit.
         let follows = self.is_shared && (self.is_proved() || !self.has_response());
-        let is_expired = now >= self.deadline && !(follows && self.phase != LimitPhase::Testing);
+        // It may have no request that could show the queue, and so would wait for its deadline.
+        let is_left_alone = self.evidence.is_from_peer && !self.is_shared && !self.has_response();
+        let is_expired = (now >= self.deadline || is_left_alone)
+            && !(follows && self.phase != LimitPhase::Testing);
         if self.is_refuted(now) || is_expired && !self.is_proved() {
             Some(Conclusion::Refuted)
         } else {
