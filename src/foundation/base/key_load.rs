@@ -45,13 +45,23 @@ pub struct DemandReport {
     pub url: u32,
     /// The counter of a client, or `None` for all clients without a report of their own.
     pub client: Option<u16>,
-    /// True if the node is holding back that client, or else the class.
-    pub is_flood: bool,
+    /// What the node has found out about that client, or else about the class.
+    #[serde(skip)]
+    pub verdict: Option<FloodVerdict>,
     /// In thousandths: the requests that have arrived and ended, their seconds in the backends,
     /// those that were judged, late, lost and left, and the responses with their seconds.
     pub actual: [u32; DEMAND_COUNTS],
     /// The counts that are usual for this node in as much time.
     pub usual: [u32; DEMAND_COUNTS],
+}
+
+/// What a node has found out about a client or URL class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FloodVerdict {
+    /// The node is holding it back.
+    Flood,
+    /// An isolation has just cleared it.
+    Victim,
 }
 
 /// What the flood control of a node needs from the others.
@@ -62,6 +72,8 @@ pub enum FloodAlert {
     Trouble,
     /// It has also just begun an isolation, which works only if all nodes take part.
     Isolation,
+    /// It has yet to see whether an isolation helps, so the others must not give up.
+    Draining,
 }
 
 impl KeyUsage {

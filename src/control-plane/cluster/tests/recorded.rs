@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;
-use weir_base::key_load::{DemandReport, FloodAlert, GroupKeys, KeyUsage};
+use weir_base::key_load::{DemandReport, FloodAlert, FloodVerdict, GroupKeys, KeyUsage};
 use weir_fixtures::recorded::Recording;
 
 use crate::facts::{Fact, FactMessage};
@@ -231,7 +231,7 @@ fn demand() -> (u64, Option<Measurement>) {
     let report = |client| DemandReport {
         url: 2,
         client,
-        is_flood: true,
+        verdict: Some(FloodVerdict::Flood),
         actual: [3, 4, 5, 6, 7, 8, 9, 10, 11],
         usual: [12, 13, 14, 15, 16, 17, 18, 19, 20],
     };

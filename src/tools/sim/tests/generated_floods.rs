@@ -162,11 +162,16 @@ fn generated_floods_do_not_crowd_out_the_pages() {
         (Onset::Surge, surges),
         (
             Onset::CostlierRequests,
-            vec![89, 402, 61065, 61089, 61198, 81164],
+            vec![
+                89, 402, 1165, 1231, 3527, 5439, 6455, 61065, 61089, 61198, 81164, 200081,
+            ],
         ),
         (
             Onset::PollsTurnIntoWork,
-            vec![168, 436, 62044, 62130, 65016, 65053],
+            vec![
+                145, 168, 176, 287, 347, 349, 436, 1173, 1363, 1447, 2024, 2787, 3256, 4036, 5013,
+                6492, 6882, 7606, 8296, 8302, 62044, 62130, 65016, 65053, 92101,
+            ],
         ),
     ] {
         let seeds = number("WEIR_SEED").map_or(failed, |first| {
@@ -578,4 +583,44 @@ fn cap_of_a_new_client_ends_once_it_is_served_without_harm() {
         let end = run(&scenario, &weir(&scenario, "adaptive"), seed).limited_until;
         assert!(end.is_some_and(|end| end < 180.0), "seed {seed}: {end:?}");
     }
+}
+
+/// Half of its users left before it counted as late, so it passed for polls that had become work.
+#[test]
+#[ignore = "takes a while"]
+fn slow_report_gets_no_cap_in_a_slowdown() {
+    let scenario = load(&format!(
+        "warmup = '{ONSET}s'\nduration = '300s'\nnodes.count = 5\n{}\n\
+         backends = [{{ count = 2, capacity = 500, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 10, patience = '3s', kind = [\n\
+         {{ name = 'report', url = 4, keys = 200, rate = 15, patience = '4s', {} }}] }}\n\
+         failure = [{{ kind = 'delay', by = '2s', at = '{ONSET}s', share = 1.0 }}]\n\
+         group.requests_max = 'auto'",
+        work(0.15, 0.6),
+        work(2.5, 0.3),
+    ));
+    let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
+    assert_eq!(result.held_since, None);
+}
+
+/// The export took longer than the polls, so they were blamed for its queue.
+#[test]
+#[ignore = "takes a while"]
+fn honest_polls_are_served_beside_a_slow_url_that_turns_costlier() {
+    let export = "url = 5, keys = 200, rate = 1, patience = '1m'";
+    let scenario = load(&format!(
+        "warmup = '210s'\nduration = '120s'\n{}\n\
+         backends = [{{ count = 2, capacity = 8, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 20, patience = '3s', kind = [\n\
+         {{ name = 'polls', url = 7, keys = 200, rate = 5, poll = '5s', patience = '1m' }},\n\
+         {{ name = 'before', {export}, lasts = '{ONSET}s', {} }},\n\
+         {{ name = 'after', {export}, at = '{ONSET}s', {} }}] }}\n\
+         group.requests_max = 'auto'",
+        work(0.13, 0.6),
+        work(8.0, 0.3),
+        work(20.0, 0.3),
+    ));
+    let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
+    let served = [0, 1].map(|kind| result.kinds[kind].availability());
+    assert!(served.iter().all(|share| *share > 0.85), "{served:?}");
 }

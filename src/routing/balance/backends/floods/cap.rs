@@ -7,10 +7,10 @@
 use std::ops::Range;
 
 use super::conduct::Conduct;
-use super::counts::{CURRENT, Demand, POLL_TIME, RECENT};
-use super::findings::Clearance;
-use super::others::{HarmLevel, PageTimes};
-use super::probation::{Probation, ProbationResult};
+use super::counts::CURRENT;
+use super::others::HarmLevel;
+use super::probation::{ProbationRecord, ProbationResult};
+use super::review::CapReview;
 use super::suspects::{FLOOD_FACTOR, FloodKind, is_slower};
 use crate::backends::attempt::AbandonedWork;
 
@@ -33,8 +33,9 @@ const SHORT_ROUND: f32 = 5.0;
 pub(super) const ROUND_MAX: f32 = 30.0;
 
 /// An isolated source keeps its usual slots. If its requests usually take longer than this, they
-/// may be long polls, and it keeps fewer in proportion.
+/// may be long polls, and it keeps fewer in proportion. The second is for a dominant source.
 const WORK_TIME_MAX: f32 = 0.4;
+const DOMINANT_TIME_MAX: f32 = 1.0;
 
 /// However long such a source is stopped, it keeps this share of those slots.
 const TRUST_MIN: f32 = 0.4;
@@ -44,32 +45,6 @@ const LIFT_RATE: f32 = 0.1;
 
 /// Longer requests count with this time, because they may be long polls.
 const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
-
-/// What a review has found about a flood.
-#[derive(Clone, Copy)]
-pub(super) struct CapReview {
-    pub(super) seconds: f32,
-    pub(super) harm: HarmLevel,
-    /// True if no requests arrive that could show harm, as in a process that is being replaced.
-    pub(super) is_idle: bool,
-    /// How many times the expected number of requests it sends, and the same for their time.
-    pub(super) growth: f32,
-    pub(super) cost: f32,
-    /// Its recent requests through all nodes.
-    pub(super) recent: Demand,
-    /// True if any capped source has clearly changed.
-    pub(super) has_culprit: bool,
-    /// The most requests in flight, through all nodes, of a capped source that outweighs it.
-    pub(super) rival_load: Option<f32>,
-    /// True if it has hardly any requests. It then keeps its cap against a burst, but one may pass.
-    pub(super) has_left: bool,
-    pub(super) pages: PageTimes,
-    /// Its usual requests in flight through this node.
-    pub(super) usual_load: f32,
-    pub(super) request_time: f32,
-    /// From 0 to 1, and different on each node.
-    pub(super) random: f32,
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FloodCap {
@@ -93,6 +68,7 @@ pub(super) struct FloodCap {
     conduct: Conduct,
     /// True if an isolation has succeeded without clearing its source.
     is_confirmed: bool,
+    probations: ProbationRecord,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -102,8 +78,6 @@ enum CapState {
     Open,
     /// Its source was a victim. The cap only keeps its waiting requests from being sent at once.
     Lifting,
-    /// The same, but it may consist of long polls that have turned into work.
-    Probation(Probation),
     /// Its source behaves as usual again, so the cap has no effect.
     Dormant,
 }
@@ -113,25 +87,8 @@ enum CapState {
 enum CapHistory {
     Untried,
     HarmfulAt(f32),
-    /// The others were harmed even at the smallest size.
+    /// The others were harmed even at the smallest size, or the flood seems to be over.
     InVain,
-}
-
-impl CapReview {
-    fn usual_time(self) -> f32 {
-        self.recent.usual.mean_time()
-    }
-
-    /// Reports whether many of its requests never reach a backend. That shows even on a node that
-    /// gets too few of them for any to wait.
-    pub(super) fn is_held(self) -> bool {
-        self.recent.actual.ended < DECREASE * self.recent.actual.arrived
-    }
-
-    /// Returns the time between two of its requests that end.
-    fn gap(self) -> f32 {
-        RECENT / (self.recent.actual.ended + 0.5)
-    }
 }
 
 impl FloodCap {
@@ -157,6 +114,7 @@ impl FloodCap {
             load: extra,
             conduct: Conduct::default(),
             is_confirmed: false,
+            probations: ProbationRecord::default(),
         }
     }
 
@@ -183,7 +141,7 @@ impl FloodCap {
     }
 
     pub(super) fn is_lifting(&self) -> bool {
-        matches!(self.state, CapState::Lifting | CapState::Probation(_))
+        self.state == CapState::Lifting
     }
 
     /// Reports whether it can make a request wait.
@@ -252,16 +210,23 @@ impl FloodCap {
     }
 
     /// Begins to lift it, because its source was a victim.
-    pub(super) fn clear(&mut self, clearance: Clearance) {
+    pub(super) fn clear(&mut self) {
         self.has_grown = false;
         self.conduct = Conduct::default();
-        self.state = match clearance {
-            Clearance::Victim => {
-                self.history = CapHistory::Untried;
-                CapState::Lifting
-            }
-            Clearance::Doubtful => CapState::Probation(Probation::START),
-        };
+        self.history = CapHistory::Untried;
+        self.state = CapState::Lifting;
+        self.probations.begin();
+    }
+
+    /// Reports whether its source has clearly changed, or has failed a probation.
+    pub(super) fn is_culprit(&self) -> bool {
+        self.kind == FloodKind::Changed
+            || self.conduct.has_changed()
+            || self.probations.has_failed()
+    }
+
+    pub(super) fn has_done_harm(&self) -> bool {
+        matches!(self.history, CapHistory::HarmfulAt(_))
     }
 
     /// Records that an isolation has found victims.
@@ -273,32 +238,33 @@ impl FloodCap {
         self.is_isolated() && !self.is_confirmed
     }
 
-    pub(super) fn has_changed(&self) -> bool {
-        self.conduct.has_changed()
-    }
-
     /// Reports whether the other nodes may rely on it. Several caps can include those of victims.
     pub(super) fn is_convincing(&self, is_alone: bool) -> bool {
         self.is_in_use()
             && !self.conduct.may_be_victim()
-            && (is_alone || self.kind == FloodKind::Changed || self.has_changed())
+            && (is_alone || self.kind == FloodKind::Changed || self.conduct.has_changed())
     }
 
-    pub(super) fn review(&mut self, review: CapReview) {
-        match self.state {
-            CapState::Probation(probation) => return self.try_out(probation, review),
-            CapState::Lifting => return self.lift(review),
-            CapState::Stopped | CapState::Open | CapState::Dormant => {}
+    /// It does not grow unless it `may_grow`.
+    pub(super) fn review(&mut self, review: CapReview, may_grow: bool) {
+        self.probations.advance(review.seconds);
+        if self.is_lifting() {
+            return self.lift(review);
+        }
+        if self.is_spared(review) && review.harm > HarmLevel::None {
+            return;
         }
         let was_stopped = self.state == CapState::Stopped;
         self.state = self.next_state(review);
         self.since_decrease += review.seconds;
         let stands_out = review.recent.certain_growth() > FLOOD_FACTOR * DECREASE
-            || self.kind == FloodKind::Changed && review.cost > FLOOD_FACTOR;
+            || self.kind == FloodKind::Changed
+                && review.cost().max(review.recent.growth()) > FLOOD_FACTOR;
         self.conduct
             .record(review, self.state == CapState::Open, stands_out);
-        if let Some(clearance) = self.clearance(review) {
-            return self.clear(clearance);
+        self.release(review);
+        if self.is_lifting() {
+            return;
         }
         // It stays in force, because its source may only be lying low.
         if self.conduct.is_harmless() && review.harm == HarmLevel::None {
@@ -308,23 +274,20 @@ impl FloodCap {
         if review.harm == HarmLevel::None
             && self.history == CapHistory::Untried
             && !self.has_grown
-            && review.usual_time() < POLL_TIME
+            && !review.may_poll()
         {
             self.trust = 1.0;
         }
-        self.floor = review.usual_load * self.usual_share(review);
-        let request_time = review.request_time.min(REQUEST_TIME_MAX);
-        if review.has_left {
-            self.debt = 0.0;
-        } else if was_stopped && !self.is_isolated() {
-            // Otherwise all nodes would resume at the same moment.
-            self.debt = review.random * request_time;
-        }
+        self.floor = review.usual_load() * self.usual_share(review);
+        let request_time = review.request_time().min(REQUEST_TIME_MAX);
+        self.pace(review, request_time, was_stopped);
         // The effect of a change shows after about this time.
         let round = 1.5 * request_time.max(review.gap() / 2.0) + 1.0;
         let has_just_stopped = self.state == CapState::Stopped && !was_stopped;
         if review.harm == HarmLevel::None {
-            self.increase(review, round);
+            if may_grow {
+                self.increase(review, round);
+            }
         } else if self.is_enforced()
             && (has_just_stopped || self.since_decrease > round.min(SHORT_ROUND))
         {
@@ -332,59 +295,79 @@ impl FloodCap {
         }
     }
 
-    /// Clears a source if a larger flood explains the harm, or if it has become usual again.
-    fn clearance(&self, review: CapReview) -> Option<Clearance> {
-        let may_poll = review.usual_time() >= POLL_TIME;
-        let is_explained = self.has_changed() || review.has_culprit && may_poll;
-        let is_cured = self.is_in_use() && self.conduct.is_usual() && is_explained;
-        if self.state != CapState::Open || !(is_cured || self.conduct.is_victim()) {
-            None
-        } else if may_poll && !self.conduct.may_be_victim() {
-            Some(Clearance::Doubtful)
-        } else {
-            Some(Clearance::Victim)
+    fn is_spared(&self, review: CapReview) -> bool {
+        review.standing.is_spared && self.state == CapState::Open
+    }
+
+    /// Sets the pause before the next request of a fractional cap. Its length is random, or all
+    /// nodes would resume at the same moment.
+    fn pace(&mut self, review: CapReview, request_time: f32, was_stopped: bool) {
+        // In a long queue, one request from each node would be many times the cap of all together.
+        let is_exceeded = self.is_enforced()
+            && review.share < 0.9
+            && review.total_load() > 1.5 * self.size() / review.share + 1.0;
+        if review.has_left() {
+            // It keeps its cap against a burst, but one request may pass.
+            self.debt = 0.0;
+        } else if is_exceeded {
+            let time = if self.is_unconfirmed() {
+                1.0
+            } else {
+                request_time
+            };
+            self.debt = review.random * time + self.size() * review.seconds;
+        } else if was_stopped && !self.is_isolated() {
+            self.debt = review.random * request_time;
+        }
+    }
+
+    /// Clears a source whose conduct shows that it is a victim, or no flood any more.
+    fn release(&mut self, review: CapReview) {
+        if self.state != CapState::Open {
+            return;
+        }
+        let is_usual = self.is_in_use() && self.conduct.is_usual();
+        let is_cured = is_usual && self.conduct.has_changed();
+        let is_victim = is_usual && review.standing.has_rival && self.probations.may_retry();
+        let is_certain = self.conduct.is_needed_as_witness() || self.conduct.is_small();
+        if is_certain || (is_cured || is_victim) && !review.is_long_poll() {
+            self.clear();
+        } else if is_cured {
+            // Only its growth can show whether they are long polls again.
+            self.conduct = Conduct::default();
+            self.history = CapHistory::InVain;
         }
     }
 
     /// Returns the share of its usual load that a source keeps while it is stopped.
     fn usual_share(&self, review: CapReview) -> f32 {
-        if !self.is_isolated() {
-            // The usual users of a source get little of its slots in a large flood.
-            return self.trust * (1.5 * FLOOD_FACTOR / review.growth).min(1.0);
-        }
-        let work = (WORK_TIME_MAX / review.usual_time()).min(1.0);
-        if review.usual_time() < POLL_TIME {
-            work
-        } else {
-            work * self.trust.max(TRUST_MIN)
-        }
-    }
-
-    fn try_out(&mut self, mut probation: Probation, review: CapReview) {
-        self.debt = 0.0;
-        self.has_grown |= review.harm == HarmLevel::None && review.pages.are_well();
-        if self.since_wait < CURRENT {
-            self.extra += (self.size() + 0.5) * Probation::growth(review) * review.seconds;
-        }
-        match probation.review(review, self.since_wait, self.has_grown) {
-            None => self.state = CapState::Probation(probation),
-            Some(ProbationResult::Passed) => self.state = CapState::Dormant,
-            Some(ProbationResult::Failed) => {
-                self.kind = FloodKind::Dominant;
-                self.state = CapState::Open;
-                // It has grown quickly, and so overshot by more.
-                self.decrease();
-                self.extra = (self.extra * DECREASE).max(self.extra_min);
-                self.trust = 0.0;
+        let work = |time_max: f32| (time_max / review.usual_time()).min(1.0);
+        // The usual users of a source get little of its slots in a large flood.
+        let users = self.trust * (1.5 * FLOOD_FACTOR / review.growth()).min(1.0);
+        match self.kind {
+            FloodKind::Changed => users,
+            FloodKind::Dominant => work(DOMINANT_TIME_MAX) * users,
+            FloodKind::Isolated if review.may_poll() => {
+                work(WORK_TIME_MAX) * self.trust.max(TRUST_MIN)
             }
+            FloodKind::Isolated => work(WORK_TIME_MAX),
         }
     }
 
     fn lift(&mut self, review: CapReview) {
         self.debt = 0.0;
-        self.floor = review.usual_load;
-        self.extra =
-            self.extra.max(review.usual_load / 2.0).max(1.0) * (1.0 + LIFT_RATE * review.seconds);
+        self.floor = review.usual_load();
+        self.extra = self.extra.max(self.floor / 2.0).max(1.0);
+        if self.since_wait < CURRENT {
+            self.extra *= 1.0 + LIFT_RATE * review.seconds;
+        }
+        if review.standing.needs_probation {
+            match self.probations.review(review) {
+                None => return,
+                Some(ProbationResult::Failed) => return self.fail(),
+                Some(ProbationResult::Passed) => {}
+            }
+        }
         if self.since_wait > CURRENT {
             // The cap of a victim is not worth remembering.
             self.state = CapState::Dormant;
@@ -392,28 +375,40 @@ impl FloodCap {
         }
     }
 
+    fn fail(&mut self) {
+        self.kind = FloodKind::Dominant;
+        self.state = CapState::Open;
+        self.trust = 0.0;
+        self.since_wait = 0.0;
+        // It has grown in one step, and so overshot by more.
+        self.has_grown = true;
+        self.decrease();
+        self.extra = (self.extra * DECREASE).max(self.extra_min);
+    }
+
     fn next_state(&self, review: CapReview) -> CapState {
-        // These would look harmless: a flood that has just been stopped, one that has not changed,
-        // and long polls that have turned into work.
-        let is_opaque = self.since_decrease < 2.0 * IN_USE
-            || self.kind == FloodKind::Dominant
-            || review.usual_time() >= POLL_TIME;
+        // A flood that has just been stopped, or has not changed, would look harmless.
+        let is_opaque = self.since_decrease < 2.0 * IN_USE || self.kind == FloodKind::Dominant;
+        // Polls that have turned into work can fill a queue too slowly for a quiet site to notice.
+        let may_be_work =
+            review.may_poll() && !(self.conduct.is_harmless() && self.conduct.is_usual());
         let is_unclear = self.is_isolated()
             && (review.harm > HarmLevel::None || self.is_in_use() || review.is_held());
-        let is_unusual = review.growth.max(1.0) * review.cost >= FLOOD_FACTOR * DECREASE
+        let is_unusual = review.growth().max(1.0) * review.cost() >= FLOOD_FACTOR * DECREASE
             || is_slower(review.recent)
             || is_unclear
+            || may_be_work
             || self.is_in_use() && (is_opaque || review.is_idle);
         // Only harm shows the return of a flood that looks as usual.
         let has_returned = self.kind != FloodKind::Changed
             && self.has_done_harm()
             && review.harm == HarmLevel::Losses;
-        let is_flood = review.growth * review.cost > FLOOD_FACTOR
+        let is_flood = review.growth() * review.cost() > FLOOD_FACTOR
             || self.is_enforced() && is_unusual
             || has_returned;
         if !is_flood {
             CapState::Dormant
-        } else if review.harm == HarmLevel::Losses && (self.is_isolated() || !review.has_left) {
+        } else if review.harm == HarmLevel::Losses && (self.is_isolated() || !review.has_left()) {
             CapState::Stopped
         } else {
             CapState::Open
@@ -423,7 +418,7 @@ impl FloodCap {
     fn increase(&mut self, review: CapReview, round: f32) {
         // Such requests only pile up, perhaps at a backend that the others avoid for now.
         let is_wasted = review.recent.actual.left_share() > 0.9
-            && review.request_time > REQUEST_TIME_MAX.max(FLOOD_FACTOR * review.usual_time());
+            && review.request_time() > REQUEST_TIME_MAX.max(FLOOD_FACTOR * review.usual_time());
         if self.since_wait >= round || review.is_idle || is_wasted {
             return;
         }
@@ -431,13 +426,14 @@ impl FloodCap {
         let quick = review.pages.lag.max(round.min(SHORT_ROUND));
         let cautious = round * CAUTION;
         // If it behaves as usual, the harm may have had another cause. Polls do not show that.
-        let is_suspect = self.kind == FloodKind::Changed
-            || is_slower(review.recent)
-            || review.usual_time() >= POLL_TIME;
+        let is_suspect =
+            self.kind == FloodKind::Changed || is_slower(review.recent) || review.may_poll();
         let is_wary =
             is_suspect && (self.since_decrease < 2.0 * IN_USE || !review.pages.are_calm());
         let time = match self.history {
-            CapHistory::InVain if review.cost < FLOOD_FACTOR && !is_delayed => {
+            _ if self.is_spared(review) && self.since_wait > CURRENT => return,
+            _ if self.is_spared(review) => SHORT_ROUND,
+            CapHistory::InVain if review.cost() < FLOOD_FACTOR && !is_delayed => {
                 round.min(SHORT_ROUND)
             }
             CapHistory::HarmfulAt(size) if is_delayed && self.extra > DECREASE * size => return,
@@ -449,7 +445,7 @@ impl FloodCap {
             _ if review.pages.are_calm() => quick,
             _ => cautious.min(3.0 * quick),
         };
-        self.extra += (self.extra + self.trust * review.usual_load / 4.0)
+        self.extra += (self.extra + self.trust * review.usual_load() / 4.0)
             * (INCREASE * review.seconds / time.min(ROUND_MAX)).min(1.0);
         self.has_grown |= review.pages.are_well();
     }
@@ -468,10 +464,6 @@ impl FloodCap {
         }
         self.extra = (self.extra * DECREASE).max(self.extra_min);
         self.since_decrease = 0.0;
-    }
-
-    fn has_done_harm(&self) -> bool {
-        matches!(self.history, CapHistory::HarmfulAt(_))
     }
 
     fn is_small(&self) -> bool {

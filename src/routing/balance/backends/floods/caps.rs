@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::cap::FloodCap;
-use super::findings::Clearance;
-use super::flows::{CountedFlowId, FloodSource};
+use super::counts::Demand;
+use super::flows::{CountedFlow, CountedFlowId, CountedFlows, FloodSource};
 use super::suspects::FloodKind;
 
 pub(super) const CAPS_MAX: usize = 64;
@@ -77,9 +77,31 @@ impl FloodCaps {
     /// Reports whether a flow counts against the cap of a `source`. A client with a cap of its own
     /// does not count for its URL class.
     pub(super) fn counts_for(&self, id: CountedFlowId, source: FloodSource) -> bool {
-        let mut before = id.sources().take_while(|own| *own != source);
-        let has_cap = |own| self.get(own).is_some_and(FloodCap::is_in_force);
-        id.is_from(source) && !before.any(has_cap)
+        let has_cap = |client| {
+            self.get(FloodSource::Client(client))
+                .is_some_and(FloodCap::is_in_force)
+        };
+        id.is_from(source) && (source.client().is_some() || !id.client.is_some_and(has_cap))
+    }
+
+    /// Returns the `flows` that count against the cap of a `source`.
+    pub(super) fn flows_of<'f>(
+        &self,
+        flows: &'f CountedFlows,
+        source: FloodSource,
+    ) -> impl Iterator<Item = &'f CountedFlow> {
+        let flows = flows.iter();
+        flows.filter_map(move |(id, flow)| self.counts_for(id, source).then_some(flow))
+    }
+
+    /// Returns the requests of a `period` in those flows.
+    pub(super) fn demand(
+        &self,
+        flows: &CountedFlows,
+        source: FloodSource,
+        period: fn(&CountedFlow) -> Demand,
+    ) -> Demand {
+        self.flows_of(flows, source).map(period).sum()
     }
 
     /// Adds or replaces a cap. If there are too many, it displaces one that is not in use, or else
@@ -95,11 +117,9 @@ impl FloodCaps {
     }
 
     /// Lifts the caps of the `cleared` sources. If there are any, confirms all other caps.
-    pub(super) fn lift(&mut self, cleared: &[(FloodSource, Clearance)]) {
-        for (source, clearance) in cleared {
-            self.0
-                .entry(*source)
-                .and_modify(|cap| cap.clear(*clearance));
+    pub(super) fn lift(&mut self, cleared: &[FloodSource]) {
+        for source in cleared {
+            self.0.entry(*source).and_modify(FloodCap::clear);
         }
         if !cleared.is_empty() {
             self.0.values_mut().for_each(FloodCap::confirm);

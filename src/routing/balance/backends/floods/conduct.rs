@@ -3,15 +3,17 @@
 //! | the source | without this rule |
 //! |---|---|
 //! | is served in full without harm | a new crawler keeps its cap for minutes after an outage |
-//! | is outweighed by a larger flood | a page stays capped for as long as that flood lasts |
-//! | had changed, and is usual again | its long polls wait until the cap has grown slowly |
+//! | takes its usual time beside a rival | a page stays capped for as long as that flood lasts |
+//! | needs less than one slot | the same, if the flood's few requests keep delaying it |
+//! | is the least while all have caps | nothing shows harm, so the flood's cap grows for good |
+//! | had changed, and is usual again | its requests wait until the cap has grown slowly |
 //!
-//! Rejected: probation for every source that has looked usual for a while. It released long polls
-//! that had turned into work, and quiet sites noticed too late.
+//! Rejected: releasing long polls that look usual. Some had turned into work, and quiet sites
+//! noticed too late.
 
-use super::cap::CapReview;
-use super::counts::{POLL_TIME, RECENT};
+use super::counts::{CHANCE, RECENT};
 use super::others::HarmLevel;
+use super::review::CapReview;
 
 /// A source behaves as usual within the first factor, and has clearly changed beyond the second.
 const USUAL_FACTOR: f32 = 1.35;
@@ -19,9 +21,6 @@ const CHANGED_FACTOR: f32 = 1.8;
 
 /// It is served in full if its requests wait for at most this share of the time.
 const WAITING_SHARE_MAX: f32 = 0.15;
-
-/// A source is a victim once a larger flood has outweighed it for this long.
-const OUTWEIGHED_MIN: f32 = 5.0;
 
 /// A difference in time below this shows nothing.
 const TIME_NOISE: f32 = 0.02;
@@ -31,7 +30,8 @@ const TIME_NOISE: f32 = 0.02;
 pub(super) struct Conduct {
     served: f32,
     usual: f32,
-    outweighed: f32,
+    small: f32,
+    least: f32,
     /// This one only grows.
     changed: f32,
     /// The recent time in which requests have waited for the cap.
@@ -49,25 +49,33 @@ impl Conduct {
     /// Only a source whose cap `is_open` sends enough requests to show anything. One that
     /// `stands_out` is a flood even beside a larger one.
     pub(super) fn record(&mut self, review: CapReview, is_open: bool, stands_out: bool) {
-        let is_telling = is_open && !review.has_left && !review.is_idle;
-        let is_harmless = review.harm == HarmLevel::None;
-        let actual = review.recent.actual;
+        let is_telling = is_open && !review.has_left() && !review.is_idle;
+        let (actual, standing) = (review.recent.actual, review.standing);
+        let is_harmless = review.harm == HarmLevel::None && !review.pages.show_queue();
         let is_served =
             self.waited < WAITING_SHARE_MAX * RECENT && actual.ended > 0.9 * actual.arrived;
+        let is_least = standing.is_least && !review.pages.are_seen && !stands_out;
         let change = change_factor(review);
-        let stands_out = stands_out || review.pages.are_seen && change > CHANGED_FACTOR;
-        // A rival that is held back too gives no reason to release a second flood.
-        let need = actual.arrived / RECENT * actual.sent_time();
-        let is_outweighed = review.rival_load.is_some_and(|load| load > need / 2.0);
+        let has_changed = change > CHANGED_FACTOR || review.is_impatient();
+        let may_be_victim =
+            actual.ended > 1.0 && !stands_out && !(has_changed && review.pages.are_seen);
+        // A long queue explains nearly any time.
+        let is_prompt = actual.sent_time() < USUAL_FACTOR * review.usual_time() + TIME_NOISE;
+        let is_usual = !has_changed && change < USUAL_FACTOR && (is_harmless || is_prompt);
+        let is_small = standing.has_rival && actual.arrived / RECENT * actual.sent_time() < 1.0;
         for (time, holds) in [
             (&mut self.served, is_harmless && is_served),
-            (&mut self.usual, is_harmless && change < USUAL_FACTOR),
-            (&mut self.outweighed, is_outweighed && !stands_out),
+            (&mut self.usual, may_be_victim && is_usual),
+            (
+                &mut self.small,
+                may_be_victim && is_small && actual.has_response(),
+            ),
+            (&mut self.least, is_least),
         ] {
             let step = if is_telling && holds { 1.0 } else { -2.0 };
             *time = (*time + step * review.seconds).clamp(0.0, 2.5 * RECENT);
         }
-        if is_telling && !review.pages.show_queue() && change > CHANGED_FACTOR {
+        if is_telling && has_changed && is_change_certain(review) {
             self.changed += review.seconds;
         }
     }
@@ -77,8 +85,18 @@ impl Conduct {
         self.served > 2.0 * RECENT
     }
 
+    /// Reports whether it needs too little of the backends to be a flood.
+    pub(super) fn is_small(self) -> bool {
+        self.small > RECENT / 4.0
+    }
+
+    /// Reports whether all pages have caps, and it is the likeliest victim among them.
+    pub(super) fn is_needed_as_witness(self) -> bool {
+        self.least > RECENT / 2.0
+    }
+
     pub(super) fn is_usual(self) -> bool {
-        self.usual > RECENT
+        self.usual > RECENT / 2.0
     }
 
     pub(super) fn has_changed(self) -> bool {
@@ -86,12 +104,20 @@ impl Conduct {
     }
 
     pub(super) fn may_be_victim(self) -> bool {
-        self.outweighed > 0.0
+        self.usual > 0.0
     }
+}
 
-    pub(super) fn is_victim(self) -> bool {
-        self.outweighed > OUTWEIGHED_MIN
-    }
+/// Reports whether neither a queue nor chance could have changed the time of a source.
+fn is_change_certain(review: CapReview) -> bool {
+    let actual = review.recent.actual;
+    let is_quicker = CHANGED_FACTOR * actual.sent_time() < review.usual_time();
+    let ended_min = if review.is_long_poll() && is_quicker {
+        CHANCE + 1.0
+    } else {
+        0.5
+    };
+    review.is_impatient() || actual.ended > ended_min && (is_quicker || !review.pages.show_queue())
 }
 
 /// Returns the factor by which the rate or the time of a source differs from the usual one, beyond
@@ -103,10 +129,10 @@ fn change_factor(review: CapReview) -> f32 {
     let time = actual.sent_time() + TIME_NOISE;
     let factor = (time / (explained.end + TIME_NOISE)).max((explained.start + TIME_NOISE) / time);
     // Long polls vary widely, so a few of them show little.
-    let chance = if usual < POLL_TIME {
-        1.0
-    } else {
+    let chance = if review.may_poll() {
         1.0 + 1.0 / (actual.ended + 1.0)
+    } else {
+        1.0
     };
     review.recent.certain_growth().max(factor / chance)
 }

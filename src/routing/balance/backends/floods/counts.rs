@@ -14,7 +14,7 @@ pub(super) const CURRENT: f32 = 1.5;
 
 /// Requests that usually take this long may be long polls, which need no worker. From the second
 /// time on, they probably are.
-pub(super) const POLL_TIME: f32 = 0.8;
+pub(super) const POLL_TIME: f32 = 0.5;
 pub(super) const LONG_POLL_TIME: f32 = 3.0;
 
 /// This many late or lost requests may be chance.
@@ -68,11 +68,16 @@ impl RequestCounts {
         self.busy / self.ended.max(0.5)
     }
 
-    /// Reports whether these requests take clearly longer than the `others`, and would need clearly
-    /// more of the backends if none were held back. A queue delays both, so it keeps that order.
-    pub(super) fn outweighs(self, others: RequestCounts) -> bool {
-        let ratio = self.sent_time() / others.sent_time();
-        ratio > 1.5 && ratio * self.arrived > 1.5 * others.arrived
+    /// Reports whether a response has come in about the period of these counts. Without one, their
+    /// time shows nothing.
+    pub(super) fn has_response(self) -> bool {
+        self.responses > 0.8
+    }
+
+    /// Reports whether these usual requests are too quick to be long polls for certain. The start
+    /// of an incident may have added to their time.
+    pub(super) fn may_be_page(self) -> bool {
+        self.arrived > 1.0 && self.mean_time() < 1.5 * LONG_POLL_TIME
     }
 
     /// Returns the recent requests, including the older ones that were still in flight.

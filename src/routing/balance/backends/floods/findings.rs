@@ -5,24 +5,19 @@ use std::collections::BTreeMap;
 use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
 use super::flows::FloodSource;
 use super::suspects::{FLOOD_FACTOR, is_slower};
-use super::url_times::STEADY;
+use super::url_times::{SAME_SLOWDOWN, STEADY};
 
 /// A difference in time below this shows nothing.
 const NOISE: f32 = 0.05;
+
+/// A longer delay counts as this, or a few requests that hang could prolong an isolation at will.
+pub(super) const DELAY_MAX: f32 = 75.0;
 
 /// The requests of a source that has a cap from an isolation.
 pub(super) struct IsolatedSource {
     pub(super) source: FloodSource,
     pub(super) recent: Demand,
     pub(super) current: Demand,
-}
-
-/// What an isolation has found about a source that takes its usual time again.
-#[derive(Clone, Copy)]
-pub(super) enum Clearance {
-    Victim,
-    /// It is slow and large enough to fill the backends if its requests have turned into work.
-    Doubtful,
 }
 
 /// The findings of one isolation.
@@ -32,8 +27,10 @@ pub(super) struct Findings {
     /// The response time of all sources when it last fell, and the time since.
     least_time: Option<f32>,
     steady_for: f32,
-    /// The time since any source was first quick again.
+    /// The time since any late source was first quick again.
     quick_for: Option<f32>,
+    /// True once a source has been cleared.
+    has_victim: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -57,18 +54,12 @@ impl IsolatedSource {
         self.recent.usual.mean_time()
     }
 
-    /// Returns the requests that it would have in flight without a cap.
-    fn demand(&self) -> f32 {
-        let time = self.time().min(self.recent.actual.mean_time());
-        self.recent.actual.arrived / RECENT * time.max(self.usual_time())
-    }
-
-    pub(super) fn is_work(&self) -> bool {
+    fn is_work(&self) -> bool {
         self.usual_time() < LONG_POLL_TIME
     }
 
     fn has_response(&self) -> bool {
-        self.current.actual.responses > 0.8
+        self.current.actual.has_response()
     }
 
     fn is_costly(&self) -> bool {
@@ -85,11 +76,6 @@ impl IsolatedSource {
             current.ended > 2.0 * CHANCE && current.left < current.ended && self.time() < NOISE;
         !has_changed && (is_instant || self.has_response() && !self.is_costly())
     }
-
-    /// A client's usual time is bounded by that of its URL class, which hides its polls.
-    fn may_have_polled(&self) -> bool {
-        self.source.client().is_some() && self.time() > 1.5 * self.usual_time() + NOISE
-    }
 }
 
 impl Findings {
@@ -104,8 +90,10 @@ impl Findings {
     }
 
     pub(super) fn record(&mut self, isolated: &[IsolatedSource]) {
+        let known = self.sources.len();
         self.sources
             .retain(|source, _| isolated.iter().any(|own| own.source == *source));
+        self.has_victim |= self.sources.len() < known;
         for own in isolated {
             let finding = self.sources.entry(own.source).or_default();
             let recent = own.recent.actual;
@@ -115,15 +103,15 @@ impl Findings {
             }
             if own.is_quick() || own.has_response() {
                 finding.was_quick = own.is_quick();
+                if own.is_quick() && own.is_work() && finding.late_time.is_some() {
+                    self.quick_for.get_or_insert(own.time());
+                }
                 finding.has_improved = finding.late_time.map(|late| {
                     finding.has_improved == Some(true)
                         || own.is_quick()
                         || response_time(own.current.actual) < late.midpoint(own.usual_time())
                 });
             }
-        }
-        if isolated.iter().any(IsolatedSource::is_quick) {
-            self.quick_for.get_or_insert(0.0);
         }
         // Only a new low counts, or the spread of the times could prolong an isolation for good.
         let time = response_time(
@@ -140,9 +128,10 @@ impl Findings {
         }
     }
 
-    /// Reports whether the responses have stopped becoming quicker.
+    /// Reports whether the responses have stopped becoming quicker. Only a request that was sent
+    /// after the last fall can show that.
     pub(super) fn is_steady(&self) -> bool {
-        self.steady_for > RECENT
+        self.steady_for > RECENT.max(self.least_time.unwrap_or(0.0).min(DELAY_MAX))
     }
 
     /// Reports whether the recovery of a `source` would show that the caps have helped.
@@ -150,80 +139,58 @@ impl Findings {
         self.has_helped() && self.sources[&source].late_time.is_some()
     }
 
-    /// Long polls that have turned into work need not take any longer. So a slow source is cleared
-    /// only if other `isolated` sources explain the queue, by their size or by their cost.
-    pub(super) fn judge(
-        &self,
-        own: &IsolatedSource,
-        isolated: &[IsolatedSource],
-        is_drained: bool,
-        is_first: bool,
-    ) -> Option<Clearance> {
-        let was_quick = |own: &IsolatedSource| self.sources[&own.source].was_quick;
-        if !(own.is_quick() || is_drained && was_quick(own)) {
-            return None;
-        }
-        // A page whose latest response came from behind the backlog only looks large and costly.
-        let is_measured = |other: &IsolatedSource| {
-            self.sources[&other.source]
-                .has_improved
-                .unwrap_or(!other.is_work())
+    /// Polls that have turned into work need not take any longer. So a slow source is a victim only
+    /// if another of the `isolated` ones is larger, or has stayed slow.
+    pub(super) fn is_victim(&self, own: &IsolatedSource, isolated: &[IsolatedSource]) -> bool {
+        let mut others = isolated.iter().filter(|other| other.source != own.source);
+        // A slow page counts as such if nothing else can have been the victim.
+        let is_quickest = !self.has_victim
+            && others
+                .clone()
+                .all(|other| other.usual_time() > FLOOD_FACTOR * own.usual_time());
+        let explains_queue = |other: &IsolatedSource| {
+            let has_stayed_slow = other.is_work()
+                && !self.sources[&other.source].was_quick
+                && self.quick_for.is_some_and(|time| time > RECENT / 4.0);
+            has_stayed_slow || other.recent.usual.busy > own.recent.usual.busy
         };
-        let mut others = isolated
-            .iter()
-            .filter(|other| other.source != own.source && is_measured(other));
-        let is_larger = |other: &IsolatedSource| other.demand() > own.demand();
-        if own.usual_time() < POLL_TIME {
-            let is_victim = !own.may_have_polled()
-                || others.any(|other| other.recent.actual.outweighs(own.recent.actual));
-            return Some(if is_victim {
-                Clearance::Victim
-            } else {
-                Clearance::Doubtful
-            });
-        }
-        let mut work = others.clone().filter(|other| other.is_work());
-        // Victims look large until they have had a response without the backlog. That may have
-        // misled a previous isolation.
-        let is_minor = is_first
-            && self.quick_for.is_some_and(|time| time > RECENT / 2.0)
-            && work.clone().map(IsolatedSource::demand).sum::<f32>() > 1.5 * own.demand()
-            || is_drained && work.any(is_larger);
-        if own.is_work() && is_minor {
-            return Some(Clearance::Victim);
-        }
-        // A slowdown delays all alike, but is harder to see in slow requests.
-        let is_culprit = |other: &IsolatedSource| {
-            other.is_costly()
-                && is_slower(other.recent)
-                && !was_quick(other)
-                && other.recent.delay() > FLOOD_FACTOR * own.recent.delay()
-        };
-        let is_explained = others.any(|other| is_larger(other) || is_culprit(other));
-        (is_drained && is_explained).then_some(Clearance::Doubtful)
+        own.is_quick()
+            && (own.is_work() || is_quickest)
+            && (own.usual_time() < POLL_TIME || others.any(explains_queue))
     }
 
-    /// Clears all but the largest source, for an isolation that has found no victim. Returns `None`
-    /// if there was no queue, or only one source.
-    pub(super) fn conclude(
-        &self,
-        isolated: &[IsolatedSource],
-    ) -> Option<Vec<(FloodSource, Clearance)>> {
+    /// Returns the likeliest victim, for an isolation that has found none. Returns `None` if there
+    /// was no queue, or only one source.
+    pub(super) fn conclude(&self, isolated: &[IsolatedSource]) -> Option<FloodSource> {
         // The adaptive limit may have removed the delay before the isolation began.
         let is_cured = self.sources.values().any(|finding| finding.was_quick)
             && !isolated.iter().any(|own| is_slower(own.recent));
-        let largest = isolated
-            .iter()
-            .map(IsolatedSource::demand)
-            .fold(0.0, f32::max);
-        let smaller = isolated.iter().filter(|own| own.demand() < largest);
-        let victims: Vec<_> = smaller
-            .map(|own| (own.source, Clearance::Doubtful))
-            .collect();
-        let busy = isolated
-            .iter()
-            .filter(|own| own.recent.actual.arrived > CHANCE);
-        ((self.has_helped() || is_cured) && busy.count() > 1).then_some(victims)
+        let busy = isolated.iter().filter(|own| own.recent.usual.arrived > 1.0);
+        // Among the quick ones that is the smallest, and otherwise the one that has slowed least.
+        let likeliest = busy.clone().min_by_key(|own| {
+            let was_quick = self.sources[&own.source].was_quick;
+            let Demand { actual, usual } = own.recent;
+            let rank = if was_quick {
+                usual.busy
+            } else {
+                actual.mean_time() / usual.mean_time()
+            };
+            (!usual.may_be_page(), !was_quick, (10.0 * rank) as u32)
+        })?;
+        // If all keep the same short delay, only a backlog beside a slowdown has gone.
+        let mut delays = busy
+            .clone()
+            .filter(|own| own.is_work())
+            .map(|own| own.recent.delay());
+        let is_slowdown = is_slower(likeliest.recent)
+            && likeliest.recent.delay() < RECENT
+            && delays.all(|delay| SAME_SLOWDOWN.contains(&(delay / likeliest.recent.delay())))
+            && !self
+                .sources
+                .values()
+                .any(|finding| finding.was_quick && finding.late_time.is_some());
+        ((self.has_helped() && !is_slowdown || is_cured) && busy.count() > 1)
+            .then_some(likeliest.source)
     }
 
     /// A queue delays all sources, so half of them must improve. One may just have been repaired.

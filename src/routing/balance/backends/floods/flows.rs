@@ -114,7 +114,10 @@ impl CountedFlowId {
     }
 
     pub(super) fn is_from(self, source: FloodSource) -> bool {
-        self.sources().any(|own| own == source)
+        match source {
+            FloodSource::Url(url) => self.url == url,
+            FloodSource::Client(client) => self.client == Some(client),
+        }
     }
 
     fn is_among(self, clients: &[u16]) -> bool {
@@ -144,7 +147,7 @@ impl CountedFlowId {
         DemandReport {
             url: self.url,
             client: self.client,
-            is_flood: false,
+            verdict: None,
             actual: scale(demand.actual),
             usual: scale(demand.usual),
         }

@@ -6,13 +6,15 @@
 //! again and are cleared. If the delay stays, the backends have become slower, and the caps end.
 //!
 //! The backends drain only if all nodes take part, so the node that begins invites the others.
+//! None gives up while another still waits for the drain, and a victim of one is cleared on all.
 
 use std::collections::BTreeMap;
 
 use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts};
-use super::findings::{Clearance, Findings, IsolatedSource};
+use super::findings::{DELAY_MAX, Findings, IsolatedSource};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::limit_history::LimitHistory;
+use super::peers::PeerFloods;
 use super::suspects::{CROWD_GROWTH, SHARE_MIN, is_slower};
 use super::url_times::SAME_SLOWDOWN;
 use crate::backends::attempt::AbandonedWork;
@@ -29,10 +31,7 @@ const LIMITED_SLOWNESS_MAX: f32 = 6.0;
 /// A queue delays nearly all requests, unlike customers that hang and retry.
 const LATE_SHARE_MIN: f32 = 0.85;
 
-/// A longer delay counts as this, or a few requests that hang could prolong it at will.
-const DELAY_MAX: f32 = 45.0;
-
-/// The other nodes are asked to join for this long.
+/// The other nodes are asked to join, or told of a victim, for this long.
 const INVITATION: f32 = 3.0;
 
 #[derive(Default)]
@@ -47,6 +46,10 @@ pub(super) struct Isolation {
     inviting_for: f32,
     /// For how much longer the invitation of another node counts.
     invited_for: f32,
+    /// True if this node has seen enough to end it.
+    is_over: bool,
+    /// The victims that this node has found, and for how much longer it reports each.
+    victims: BTreeMap<FloodSource, f32>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -74,6 +77,19 @@ impl Isolation {
         }
     }
 
+    pub(super) fn has_failed(&self) -> bool {
+        matches!(self.phase, IsolationPhase::Failed(_))
+    }
+
+    /// Reports whether the other nodes must not give up yet.
+    pub(super) fn is_draining(&self) -> bool {
+        self.is_active() && !self.is_over
+    }
+
+    pub(super) fn has_just_cleared(&self, source: FloodSource) -> bool {
+        self.victims.contains_key(&source)
+    }
+
     pub(super) fn is_invited(&self) -> bool {
         self.invited_for > 0.0
     }
@@ -87,6 +103,10 @@ impl Isolation {
         self.findings.advance(seconds);
         self.inviting_for -= seconds;
         self.invited_for -= seconds;
+        self.victims.retain(|_, left| {
+            *left -= seconds;
+            *left > 0.0
+        });
         if !is_alert && self.lasted > 4.0 * RECENT {
             self.count = 0;
             self.enter(IsolationPhase::Off);
@@ -101,10 +121,17 @@ impl Isolation {
         has_backlog: bool,
         limit: &LimitHistory,
     ) -> Vec<FloodSource> {
-        let mut sources = find_sources(flows, is_delayed);
-        let delayed: Demand = sources.values().copied().sum();
+        let late = find_sources(flows, is_delayed);
+        let delayed: Demand = late.values().copied().sum();
+        // Long polls that have turned into work can fill a queue without taking longer. Unlike
+        // backends that hang, a queue still gives responses.
+        let has_queue = limit.has_seen_queue()
+            || !self.is_active() && 4.0 * delayed.actual.responses > delayed.actual.arrived;
+        let sources = find_sources(flows, |url| {
+            is_delayed(url) || has_queue && url.usual.mean_time() >= POLL_TIME
+        });
         if self.is_active() {
-            if !sources.is_empty() && self.lasted < 4.0 * RECENT {
+            if !late.is_empty() && self.lasted < 4.0 * RECENT {
                 self.findings.postpone();
             }
         } else {
@@ -122,7 +149,9 @@ impl Isolation {
                     actual.lost_share() > LOST_SHARE_MIN || has_limit_failed
                 }
             };
-            let is_own = self.is_due(delayed) && crowds_out(&sources, flows, is_severe);
+            // The backlog of a known flood is likelier than polls that show no change.
+            let suspects = if has_backlog { &late } else { &sources };
+            let is_own = self.is_due(delayed) && crowds_out(suspects, &late, flows, is_severe);
             if !is_own && !self.is_invited() {
                 return Vec::new();
             }
@@ -133,12 +162,6 @@ impl Isolation {
             self.enter(IsolationPhase::Active);
             // A drain of the adaptive limit is the same experiment, and need not be repeated.
             self.lasted = limit.drained_for();
-        }
-        // Long polls that have turned into work can fill a queue without taking longer.
-        if limit.has_seen_queue() {
-            sources = find_sources(flows, |url| {
-                is_delayed(url) || url.usual.mean_time() >= POLL_TIME
-            });
         }
         sources.into_keys().collect()
     }
@@ -155,7 +178,8 @@ impl Isolation {
         &mut self,
         isolated: &[IsolatedSource],
         may_have_backlog: bool,
-    ) -> Option<Vec<(FloodSource, Clearance)>> {
+        peers: &PeerFloods,
+    ) -> Option<Vec<FloodSource>> {
         self.findings.record(isolated);
         let recent: Demand = isolated.iter().map(|own| own.recent).sum();
         let delays = isolated.iter().map(|own| own.recent.delay());
@@ -167,30 +191,29 @@ impl Isolation {
         if may_have_backlog && are_mostly_unanswered(recent.actual) {
             self.findings.postpone();
         }
-        let is_over = has_lasted && self.findings.is_steady();
-        let clearances = isolated.iter().filter_map(|own| {
-            // A backlog alone can make long polls that have turned into work take their usual time.
-            let is_drained = match self.phase {
-                IsolationPhase::Active if !self.findings.is_witness(own.source) => return None,
-                IsolationPhase::Active if own.is_work() => has_lasted,
-                IsolationPhase::Active => is_over,
-                _ => (RECENT..3.0 * RECENT).contains(&self.lasted),
-            };
-            let clearance = self
-                .findings
-                .judge(own, isolated, is_drained, self.count <= 1)?;
-            Some((own.source, clearance))
-        });
-        let cleared: Vec<_> = clearances.collect();
+        self.is_over = has_lasted && self.findings.is_steady();
+        // A faulty node must not keep it up for good.
+        let is_awaited = peers.are_draining() && self.lasted < 2.0 * DELAY_MAX;
+        let mut cleared = Vec::new();
+        for own in isolated {
+            let counts = !self.is_active() || self.findings.is_witness(own.source);
+            if counts && self.findings.is_victim(own, isolated) {
+                self.victims.insert(own.source, INVITATION);
+                cleared.push(own.source);
+            } else if peers.have_cleared(own.source) {
+                cleared.push(own.source);
+            }
+        }
         if self.is_active() && (!cleared.is_empty() || isolated.is_empty()) {
             self.enter(IsolationPhase::Off);
-        } else if self.is_active() && is_over {
-            let victims = self.findings.conclude(isolated);
-            self.enter(match victims {
-                Some(_) => IsolationPhase::Off,
-                None => IsolationPhase::Failed(recent.actual.mean_time()),
-            });
-            return victims;
+        } else if self.is_active() && self.is_over && !is_awaited {
+            let Some(victim) = self.findings.conclude(isolated) else {
+                self.enter(IsolationPhase::Failed(recent.actual.mean_time()));
+                return None;
+            };
+            self.enter(IsolationPhase::Off);
+            self.victims.insert(victim, INVITATION);
+            cleared.push(victim);
         }
         Some(cleared)
     }
@@ -208,6 +231,7 @@ impl Isolation {
     }
 
     fn enter(&mut self, phase: IsolationPhase) {
+        self.is_over = false;
         self.phase = phase;
         self.lasted = 0.0;
     }
@@ -220,17 +244,18 @@ fn are_mostly_unanswered(recent: RequestCounts) -> bool {
     recent.responses <= 0.8 * recent.ended && 2.0 * recent.busy > awaited * recent.ended
 }
 
-/// Reports whether most clients are lost, apart from those of any one of the delayed `sources`. A
-/// single client is no victim, or it could get others capped by leaving.
+/// Reports whether most clients of the `late` sources are lost, apart from those of any one of the
+/// `suspects`. A single client is no victim, or it could get others capped by leaving.
 fn crowds_out(
-    sources: &BTreeMap<FloodSource, Demand>,
+    suspects: &BTreeMap<FloodSource, Demand>,
+    late: &BTreeMap<FloodSource, Demand>,
     flows: &[(CountedFlowId, Demand)],
     is_severe: impl Fn(Demand) -> bool,
 ) -> bool {
     let urls = by_url(flows.iter().copied()).into_values();
     let healthy: Demand = urls.filter(|url| url.is_healthy_page()).sum();
-    sources.keys().any(|suspect| {
-        let others = sources
+    suspects.keys().any(|suspect| {
+        let others = late
             .iter()
             .filter(|(source, _)| *source != suspect && matches!(source, FloodSource::Url(_)));
         let others: Demand = others.map(|(_, own)| *own).chain([healthy]).sum();
@@ -245,7 +270,7 @@ fn find_sources(
     is_chosen: impl Fn(Demand) -> bool,
 ) -> BTreeMap<FloodSource, Demand> {
     let mut urls = by_url(flows.iter().copied());
-    urls.retain(|_, url| url.has_settled() && is_chosen(*url));
+    urls.retain(|_, url| url.usual.arrived > 0.0 && is_chosen(*url));
     let all: Demand = urls.values().copied().sum();
     let flows = flows.iter().filter(|(id, _)| urls.contains_key(&id.url));
     let mut clients = BTreeMap::<u16, Demand>::new();

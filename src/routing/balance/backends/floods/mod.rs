@@ -17,10 +17,13 @@ mod limit_history;
 mod others;
 mod peers;
 mod probation;
+mod review;
+mod rivals;
 mod state;
 mod suspects;
 #[cfg(test)]
 mod tests;
+mod trouble;
 mod url_times;
 
 use std::sync::atomic::Ordering::Relaxed;

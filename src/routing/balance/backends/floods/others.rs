@@ -151,10 +151,6 @@ impl PageTimes {
         self.slowness > QUEUE_SLOWNESS
     }
 
-    pub(super) fn show_long_queue(self) -> bool {
-        self.slowness > 2.0 * QUEUE_SLOWNESS
-    }
-
     /// Returns how long requests with this `usual` time would take beside them. A shared CPU
     /// multiplies all times alike, and a queue adds the same time to them.
     pub(super) fn explained_times(self, usual: f32) -> Range<f32> {

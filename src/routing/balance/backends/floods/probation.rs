@@ -1,22 +1,38 @@
-//! The release of a source that may consist of long polls that have turned into work. Its cap grows
-//! until it is not needed, or until the queue returns. Times are in seconds.
+//! The test of a cleared source that could still be the flood. Times are in seconds.
+//!
+//! Polls that have turned into work may take their usual time while the backends are empty. But
+//! with their usual requests in flight, they wait for each other. The cap bounds that queue.
 
-use super::cap::CapReview;
-use super::counts::{LONG_POLL_TIME, RECENT};
+use super::counts::{CURRENT, RECENT, RequestCounts};
+use super::others::HarmLevel;
+use super::review::CapReview;
 use super::suspects::FLOOD_FACTOR;
 
-/// The cap grows by at most this share in a second.
-const GROWTH_MAX: f32 = 0.25;
+/// It fails if its requests take this many times their usual time, which counts as at least the
+/// second.
+const SLOWNESS_MAX: f32 = 1.6;
+const USUAL_TIME_MIN: f32 = 0.25;
 
-/// A queue before the first time may be an old one. It ends after the second in any case.
-const GRACE: f32 = 5.0;
-const DURATION_MAX: f32 = 60.0;
+/// It ends after this time, and fails if clients are still lost. The adaptive limit can keep its
+/// responses quick, although it fills the backends.
+const DURATION_MAX: f32 = 3.0 * RECENT;
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Probation {
+/// The probations of one source.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ProbationRecord {
+    /// `None` once it has passed.
+    current: Option<Probation>,
+    failures: i32,
+    since_failure: f32,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Probation {
     lasted: f32,
-    /// The least time that the requests of the source have taken meanwhile.
-    least_time: f32,
+    /// The requests of the source since it has begun.
+    seen: RequestCounts,
+    /// The least time that its responses have taken meanwhile.
+    least_time: Option<f32>,
 }
 
 pub(super) enum ProbationResult {
@@ -24,47 +40,62 @@ pub(super) enum ProbationResult {
     Failed,
 }
 
-impl Probation {
-    pub(super) const START: Probation = Probation {
-        lasted: 0.0,
-        least_time: f32::INFINITY,
-    };
-
-    /// Returns the share by which the cap grows in a second. A queue must have time to show.
-    pub(super) fn growth(review: CapReview) -> f32 {
-        if review.pages.are_seen {
-            GROWTH_MAX.min(1.5 / review.pages.lag)
-        } else {
-            GROWTH_MAX
-        }
+impl ProbationRecord {
+    pub(super) fn begin(&mut self) {
+        self.current = Some(Probation::default());
     }
 
-    /// `since_wait` is the time since a request has waited for the cap. Unless the other clients
-    /// `were_well` meanwhile, they may still be recovering.
-    pub(super) fn review(
-        &mut self,
-        review: CapReview,
-        since_wait: f32,
-        were_well: bool,
-    ) -> Option<ProbationResult> {
+    pub(super) fn advance(&mut self, seconds: f32) {
+        self.since_failure += seconds;
+    }
+
+    pub(super) fn has_failed(self) -> bool {
+        self.failures > 0
+    }
+
+    /// Each failure costs the other clients a short queue, so it triples the pause.
+    pub(super) fn may_retry(self) -> bool {
+        self.since_failure > RECENT * (3.0f32.powi(self.failures.min(4)) - 1.0) / 2.0
+    }
+
+    /// Returns `None` while the current one goes on.
+    pub(super) fn review(&mut self, review: CapReview) -> Option<ProbationResult> {
+        let Some(current) = &mut self.current else {
+            return Some(ProbationResult::Passed);
+        };
+        let result = current.review(review)?;
+        self.current = None;
+        if let ProbationResult::Failed = result {
+            self.failures += 1;
+            self.since_failure = 0.0;
+        }
+        Some(result)
+    }
+}
+
+impl Probation {
+    fn review(&mut self, review: CapReview) -> Option<ProbationResult> {
         self.lasted += review.seconds;
-        self.least_time = self.least_time.min(review.request_time);
-        let (actual, usual) = (review.recent.actual, review.recent.usual.mean_time());
-        let is_polling = usual >= LONG_POLL_TIME;
-        // While ever more polls begin, few end, so their time shows little.
-        let is_slower = !(is_polling && review.pages.are_seen)
-            && review.request_time > 1.6 * self.least_time.max(usual);
-        let delays_others = (were_well || self.lasted > RECENT) && review.pages.show_long_queue();
-        let fills_queue = (is_slower || delays_others) && review.rival_load.is_none();
-        // Work mostly takes less time than the polls that it has replaced.
-        let is_work =
-            is_polling && actual.ended > 2.0 * RECENT && FLOOD_FACTOR * actual.sent_time() < usual;
-        let is_served = since_wait > RECENT + usual.min(RECENT) && !review.is_held();
-        if is_work || fills_queue && self.lasted > GRACE {
+        self.seen += review.current.actual * (review.seconds / CURRENT);
+        if let Some(time) = review.current.actual.mean_response_time() {
+            self.least_time = Some(self.least_time.map_or(time, |least| least.min(time)));
+        }
+        // If it has never been quick, the backends have become slower too.
+        let usual = self
+            .least_time
+            .filter(|least| *least > FLOOD_FACTOR * review.usual_time())
+            .unwrap_or(review.usual_time());
+        // A few requests can be slow by chance.
+        let slowness_max = SLOWNESS_MAX + 2.0 / (self.seen.ended + 1.0);
+        let is_slow = self.seen.busy > slowness_max * usual.max(USUAL_TIME_MIN) * self.seen.ended;
+        let is_over = self.lasted > DURATION_MAX;
+        let is_losing = review.is_held() || review.harm == HarmLevel::Losses;
+        if is_slow && self.lasted > RECENT / 2.0 + usual || is_over && is_losing {
             Some(ProbationResult::Failed)
         } else {
-            let has_passed = is_served && !fills_queue || self.lasted > DURATION_MAX;
-            has_passed.then_some(ProbationResult::Passed)
+            let is_served = review.waiting == 0.0 && !is_losing;
+            (is_over || is_served && self.lasted > RECENT + 2.0 * usual)
+                .then_some(ProbationResult::Passed)
         }
     }
 }

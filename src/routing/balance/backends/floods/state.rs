@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use weir_base::key_load::{DemandReport, FloodAlert};
+use weir_base::key_load::{DemandReport, FloodAlert, FloodVerdict};
 use weir_state::LimitPhase;
 
-use super::cap::{CapReview, FloodCap};
+use super::cap::FloodCap;
 use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
-use super::counts::{CHANCE, CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, merge_quiet};
+use super::counts::{CURRENT, Demand, POLL_TIME, RECENT, merge_quiet};
 use super::findings::IsolatedSource;
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
@@ -19,9 +19,10 @@ use super::isolation::Isolation;
 use super::limit_history::LimitHistory;
 use super::others::{HarmLevel, OtherClients};
 use super::peers::PeerFloods;
-use super::suspects::{
-    self, FLOOD_FACTOR, FloodKind, SHARE_MIN, Suspect, cost_factor, is_surging_client,
-};
+use super::review::CapReview;
+use super::rivals::Rivals;
+use super::suspects::{self, FLOOD_FACTOR, FloodKind, SHARE_MIN, Suspect, is_surging_client};
+use super::trouble::Trouble;
 use super::url_times::{KnownClass, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::UrlClass;
@@ -59,16 +60,7 @@ pub(super) struct FloodState {
     /// The time for which it has seen the group without trouble.
     calm_total: f32,
     trouble: Trouble,
-}
-
-#[derive(Default)]
-struct Trouble {
-    /// True at the first sign of late or lost requests.
-    is_present: bool,
-    /// For how long requests have been late, clients have been lost, and the smallest caps have not
-    /// helped.
-    late_for: f32,
-    losing_for: f32,
+    /// For how long the smallest caps have not helped.
     in_vain_for: f32,
 }
 
@@ -96,12 +88,14 @@ pub struct HandedFloods {
 impl FloodState {
     /// Reports whether this node needs exact counts, and those of the other nodes.
     pub(super) fn is_alert(&self) -> bool {
-        self.trouble.is_present || self.caps.has_floods() || self.caps.is_lifting()
+        self.trouble.is_present() || self.caps.has_floods() || self.caps.is_lifting()
     }
 
     pub(super) fn alert(&self) -> FloodAlert {
         if self.isolation.has_just_begun() {
             FloodAlert::Isolation
+        } else if self.isolation.is_draining() {
+            FloodAlert::Draining
         } else if self.is_alert() {
             FloodAlert::Trouble
         } else {
@@ -159,13 +153,16 @@ impl FloodState {
     pub(super) fn take_reports(&mut self) -> Vec<DemandReport> {
         let mut reports = self.flows.take_reports(&self.caps.capped_clients());
         for report in &mut reports {
-            report.is_flood = self
-                .caps
-                .get(FloodSource::from_report(report))
-                .is_some_and(|cap| {
-                    cap.is_convincing(self.held_back() == 1)
-                        && !(cap.is_isolated() && self.isolation.is_active())
-                });
+            let source = FloodSource::from_report(report);
+            let is_flood = self.caps.get(source).is_some_and(|cap| {
+                cap.is_convincing(self.held_back() == 1)
+                    && !(cap.is_isolated() && self.isolation.is_active())
+            });
+            report.verdict = if self.isolation.has_just_cleared(source) {
+                Some(FloodVerdict::Victim)
+            } else {
+                is_flood.then_some(FloodVerdict::Flood)
+            };
         }
         reports
     }
@@ -174,13 +171,12 @@ impl FloodState {
         if alert == FloodAlert::Isolation {
             self.isolation.invite();
         }
-        if alert != FloodAlert::None {
-            self.peers.note_alert();
-        }
+        self.peers.note_alert(alert);
         for report in reports {
             self.flows.add_report(report);
-            if report.is_flood {
-                self.peers.note_flood(FloodSource::from_report(report));
+            if let Some(verdict) = report.verdict {
+                self.peers
+                    .note_verdict(FloodSource::from_report(report), verdict);
             }
         }
     }
@@ -324,7 +320,7 @@ impl FloodState {
         let seconds = self.seconds_since(self.stepped_micros);
         self.stepped_micros = self.now_micros;
         for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {
-            let has_waiting = self.flows_of(source).any(|flow| flow.waiting > 0);
+            let has_waiting = self.waiting(source) > 0;
             let sent = counter(&self.urls, source).map_or(0, &in_flight);
             cap.advance(
                 seconds,
@@ -357,12 +353,7 @@ impl FloodState {
 
     fn review(&mut self, seconds: f32) {
         self.age += seconds;
-        // Delays that no flood explains become usual in the end, and sooner just after a start.
-        // Those under the adaptive limit come from a queue.
-        let has_lasted = self.trouble.late_for > USUAL_MEMORY.min(0.4 * self.age)
-            && !self.limit.has_proved_queue();
-        let is_usual =
-            self.caps.in_force().next().is_none() && (self.trouble.late_for == 0.0 || has_lasted);
+        let is_usual = self.is_usual();
         let has_seen_calm = self.has_seen_calm();
         let capped = self.caps.capped_clients();
         self.flows.review(seconds, is_usual, &capped, |url| {
@@ -372,8 +363,12 @@ impl FloodState {
             self.age = 0.0;
             self.calm_total = 0.0;
         }
-        self.look_for_trouble(seconds);
-        if self.trouble.is_present && !self.urls.is_empty() {
+        self.trouble
+            .review(seconds, &self.flows, self.harm(), self.caps.is_lifting());
+        if self.trouble.late_for() == 0.0 && !self.caps.has_floods() && !self.flows.has_outage() {
+            self.calm_total += seconds;
+        }
+        if self.trouble.is_present() && !self.urls.is_empty() {
             if !has_seen_calm && self.flows.has_outage() {
                 self.flows.forget_unsettled();
             }
@@ -401,33 +396,18 @@ impl FloodState {
         }
     }
 
-    fn look_for_trouble(&mut self, seconds: f32) {
-        let flows = self.flows.iter().map(|(id, flow)| (id, flow.recent));
-        let mut urls = merge_quiet(by_url(flows.clone()).into_values());
-        // The many requests of a surging client would hide the delay of the others.
-        let steady = flows.filter(|(id, recent)| !is_surging_client(*id, *recent));
-        urls.extend(merge_quiet(by_url(steady).into_values()));
-        self.trouble.is_present = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
-        let is_late = urls
-            .iter()
-            .any(|url| url.has_settled() && url.is_troubled(CHANCE));
-        self.trouble.late_for = if is_late {
-            self.trouble.late_for + seconds
-        } else {
-            0.0
-        };
-        if !is_late && !self.caps.has_floods() && !self.flows.has_outage() {
-            self.calm_total += seconds;
-        }
-        // A quiet site loses no client for a moment now and then.
-        self.trouble.losing_for = if self.trouble.is_present
-            && self.harm() == HarmLevel::Losses
-            && !self.caps.is_lifting()
-        {
-            self.trouble.losing_for + seconds
-        } else {
-            (self.trouble.losing_for - 4.0 * seconds).clamp(0.0, RECENT)
-        };
+    /// Reports whether the present requests may become usual.
+    fn is_usual(&self) -> bool {
+        // Delays that no flood explains become usual in the end, and sooner just after a start.
+        // Those under the adaptive limit come from a queue.
+        let (late_for, losing_for) = (self.trouble.late_for(), self.trouble.losing_for());
+        let is_new = !self.has_seen_calm();
+        let has_lasted = (late_for > USUAL_MEMORY || is_new && late_for > 0.4 * self.age)
+            && !self.limit.has_proved_queue();
+        // An isolation may have yet to begin, and needs the times from before the incident.
+        let is_undecided =
+            (RECENT..USUAL_MEMORY).contains(&losing_for) && !self.isolation.has_failed() && !is_new;
+        self.caps.in_force().next().is_none() && (late_for == 0.0 || has_lasted) && !is_undecided
     }
 
     fn find_floods(&mut self) {
@@ -450,7 +430,7 @@ impl FloodState {
             } else {
                 RECENT
             };
-            let has_lasted = self.trouble.losing_for > time_min;
+            let has_lasted = self.trouble.losing_for() > time_min;
             let flood = suspects::find(&flows, capped_time, has_lasted);
             // A backlog under a hash, or an isolation, has delayed some far more than others.
             let are_times_fair = !self.has_backlog() && !self.isolation.has_just_ended();
@@ -467,7 +447,7 @@ impl FloodState {
             let Some(flood) = flood.filter(|_| !self.isolation.is_active()) else {
                 return;
             };
-            self.trouble.losing_for = self.trouble.losing_for.min(RECENT);
+            self.trouble.shorten_losses(RECENT);
             self.flows.discard_pending();
             self.caps.set(flood.source, self.first_cap(flood));
         }
@@ -507,7 +487,7 @@ impl FloodState {
             .iter()
             .filter(|(id, _)| !id.sources().any(is_held));
         let urls = merge_quiet(OtherClients::new(uncapped).recent.into_values());
-        self.trouble.losing_for > CURRENT
+        self.trouble.losing_for() > CURRENT
             && self.harm() == HarmLevel::Losses
             && urls.into_iter().any(Demand::loses_clients)
     }
@@ -565,7 +545,7 @@ impl FloodState {
         self.limit.advance(seconds);
         self.isolation.advance(seconds, self.is_alert());
         if self.isolation.is_active() {
-            self.trouble.losing_for = 0.0;
+            self.trouble.shorten_losses(0.0);
         }
         let isolated = self.caps.isolated().map(|source| IsolatedSource {
             source,
@@ -573,7 +553,10 @@ impl FloodState {
             current: self.demand(source, |flow| flow.current),
         });
         let isolated: Vec<_> = isolated.collect();
-        match self.isolation.review(&isolated, self.has_backlog()) {
+        match self
+            .isolation
+            .review(&isolated, self.has_backlog(), &self.peers)
+        {
             Some(cleared) => self.caps.lift(&cleared),
             None => self.caps.end_isolation(),
         }
@@ -582,14 +565,14 @@ impl FloodState {
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
     fn look_for_slowdown(&mut self, seconds: f32) {
         if !self.have_floods_left() {
-            self.trouble.in_vain_for = 0.0;
+            self.in_vain_for = 0.0;
             return self.urls.values_mut().for_each(UrlTimes::drop_suspicion);
         }
-        self.trouble.in_vain_for += seconds;
-        if self.trouble.in_vain_for < RECENT || self.harm() == HarmLevel::None {
+        self.in_vain_for += seconds;
+        if self.in_vain_for < RECENT || self.harm() == HarmLevel::None {
             return;
         }
-        self.trouble.in_vain_for = 0.0;
+        self.in_vain_for = 0.0;
         let OtherClients { recent, current } = self.others();
         let mut load = 0.0;
         for (url, recent) in recent {
@@ -638,46 +621,29 @@ impl FloodState {
         if harm == HarmLevel::None && pages.show_no_queue() {
             self.backlog_end_micros = 0;
         }
-        let has_culprit = self.caps.in_use().any(|(_, cap)| cap.has_changed());
-        let rivals: Vec<_> = self
-            .caps
-            .in_force()
-            .filter_map(|(source, cap)| {
-                let recent = self.demand(source, |flow| flow.recent);
-                let may_be_polls = recent.usual.mean_time() >= LONG_POLL_TIME && !cap.has_changed();
-                (!may_be_polls).then_some(recent.actual)
-            })
-            .collect();
+        let rivals = Rivals::new(&self.caps, &self.flows);
+        // If the caps of their rivals have not helped by then, long polls may be the cause too.
+        let may_spare = self.trouble.harmed_for() < 1.5 * RECENT && !self.isolation.is_active();
+        // A queue would not show whether it comes from the cap that is being lifted.
+        let may_grow = !self.caps.is_lifting();
         for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {
             let recent = self.demand(source, |flow| flow.recent);
-            let current = self.demand(source, |flow| flow.current);
-            // Its waiting requests must not all be released at once.
-            let waiting: u32 = self.flows_of(source).map(|flow| flow.waiting).sum();
-            let backlog = 2.0 * waiting as f32 / share / recent.usual.arrived.max(f32::EPSILON);
-            let quickest = others.quickest(source);
-            // The recent requests matter only while hardly any current one has ended.
-            let mut latest = current.actual;
-            latest += recent.actual * 0.03;
-            cap.review(CapReview {
+            let mut standing = rivals.standing(source, &cap, recent);
+            standing.is_spared &= may_spare;
+            let review = CapReview {
                 seconds,
                 harm,
-                is_idle: self.seconds_since(self.arrived_micros) > CURRENT,
-                growth: backlog
-                    .max(recent.growth() / quickest.map_or(1.0, Demand::certain_growth).max(1.0)),
-                cost: quickest.map_or(1.0, |others| cost_factor(recent, others)),
-                recent,
-                has_culprit,
-                rival_load: rivals
-                    .iter()
-                    .filter(|rival| rival.outweighs(recent.actual))
-                    .map(|rival| rival.busy / RECENT)
-                    .reduce(f32::max),
-                has_left: recent.actual.present() + waiting as f32 / share < CHANCE,
                 pages,
-                usual_load: recent.usual.busy / RECENT * share,
-                request_time: latest.busy / latest.ended.max(f32::EPSILON),
+                quickest: others.quickest(source),
+                is_idle: self.seconds_since(self.arrived_micros) > CURRENT,
+                recent,
+                current: self.demand(source, |flow| flow.current),
+                waiting: self.waiting(source) as f32 / share,
+                standing,
+                share,
                 random: super::random_share(self.arrived_micros),
-            });
+            };
+            cap.review(review, may_grow);
             self.caps.set(source, cap);
         }
     }
@@ -693,21 +659,22 @@ impl FloodState {
 
     fn others(&self) -> OtherClients {
         // The losses of a former flood come from the caps that other nodes still have.
-        let was_flood = |source| self.caps.get(source).is_some() && self.peers.hold_back(source);
+        let was_flood = |source| {
+            self.caps.get(source).is_some_and(FloodCap::is_culprit) && self.peers.hold_back(source)
+        };
         OtherClients::new(self.flows.iter().filter(|(id, flow)| {
             let is_flood = self.caps.is_capped(*id) || id.sources().any(was_flood);
             !is_flood && !is_surging_client(*id, flow.recent)
         }))
     }
 
-    /// Returns the flows that count against the cap of a `source`.
-    fn flows_of(&self, source: FloodSource) -> impl Iterator<Item = &CountedFlow> {
-        let flows = self.flows.iter();
-        flows.filter_map(move |(id, flow)| self.caps.counts_for(id, source).then_some(flow))
+    fn waiting(&self, source: FloodSource) -> u32 {
+        let flows = self.caps.flows_of(&self.flows, source);
+        flows.map(|flow| flow.waiting).sum()
     }
 
     fn demand(&self, source: FloodSource, period: fn(&CountedFlow) -> Demand) -> Demand {
-        self.flows_of(source).map(period).sum()
+        self.caps.demand(&self.flows, source, period)
     }
 
     /// Returns the requests in flight for a URL class that count against the caps of their clients

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::counts::{CHANCE, Demand, RECENT, RequestCounts, merge_quiet};
+use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts, merge_quiet};
 use super::flows::{CountedFlowId, FloodSource, UrlId, by_url};
 
 /// A flood needs this many times the backend time that its past and the other requests explain.
@@ -28,7 +28,8 @@ const CROWD_GROWTH_MAX: f32 = 12.0;
 pub(super) enum FloodKind {
     /// It has far more requests than usual, or they have become far slower than the others.
     Changed,
-    /// It has not changed, but has most of the backend time while the others are starved.
+    /// Its rate and its time show no change, but it has most of the backend time while the others
+    /// are starved.
     Dominant,
     /// It was delayed when an isolation began, and may as well be a victim.
     Isolated,
@@ -161,7 +162,9 @@ impl Suspect {
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
-        } else if has_lasted && has_gained_most && is_dominant(source, own, victims) {
+        } else if has_lasted && has_gained_most && is_dominant(source, own, victims)
+            || is_deserted(own) && own.actual.busy > FAR_MORE * victims.actual.busy
+        {
             FloodKind::Dominant
         } else {
             return None;
@@ -237,6 +240,16 @@ fn crowd_growth(urls: impl Iterator<Item = Demand>) -> f32 {
         growth if growth > CROWD_GROWTH => crowd.growth().min(CROWD_GROWTH_MAX),
         growth => growth.max(1.0),
     }
+}
+
+/// Reports whether nearly all clients of slow requests have begun to leave long before those are
+/// late. Polls that have turned into work may show no other change, and a cap costs them little.
+fn is_deserted(own: Demand) -> bool {
+    let left_early = own.actual.left - own.actual.lost;
+    own.is_established()
+        && own.usual.mean_time() >= POLL_TIME
+        && left_early > CHANCE + (own.usual.left_share() + 0.5) * own.actual.arrived
+        && own.actual.left_share() > 0.9
 }
 
 /// A flood counts as usual if it has grown slowly, or was there before the group had the key.

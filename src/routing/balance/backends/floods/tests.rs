@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use weir_base::key_load::FloodVerdict;
+
 use super::*;
+use crate::backends::queue::claim::KeyIndex;
 
 const TICK_MICROS: u64 = 100_000;
 const FLOODER: u16 = 4000;
@@ -64,6 +67,15 @@ impl ObservingNode {
         node.run(30, &[PAGES]);
         node.run(4, &[LOST_PAGES, FLOOD]);
         node
+    }
+
+    /// Returns a node that has just begun to isolate two URLs, and their requests.
+    fn isolating() -> (ObservingNode, [SteadyRequests; 2]) {
+        let lost = [0, 1].map(|url| SteadyRequests { url, ..LOST_PAGES });
+        let mut node = ObservingNode::default();
+        node.run(60, &[0, 1].map(|url| SteadyRequests { url, ..PAGES }));
+        node.run(19, &lost);
+        (node, lost)
     }
 
     fn run(&mut self, seconds: u64, streams: &[SteadyRequests]) {
@@ -181,17 +193,7 @@ fn cap_stays_as_it_is_while_no_requests_arrive() {
 
 #[test]
 fn next_process_ends_an_isolation_that_does_not_help() {
-    let pages = [PAGES, SteadyRequests { url: 1, ..PAGES }];
-    let lost = [
-        LOST_PAGES,
-        SteadyRequests {
-            url: 1,
-            ..LOST_PAGES
-        },
-    ];
-    let mut node = ObservingNode::default();
-    node.run(60, &pages);
-    node.run(19, &lost);
+    let (node, lost) = ObservingNode::isolating();
     let mut next = ObservingNode::default();
     next.state.take_over(&node.state.hand_over());
     next.run(5, &lost);
@@ -247,7 +249,44 @@ fn node_joins_the_isolation_of_another_but_does_not_repeat_the_invitation() {
     node.state.add_reports(&[], FloodAlert::Isolation);
     node.run(1, &lost);
     assert_eq!(node.capped().len(), 2);
+    assert_eq!(node.state.alert(), FloodAlert::Draining);
+}
+
+/// Nodes that gave up one by one released the flood, so the last ones could not succeed either.
+#[test]
+fn isolation_lasts_while_another_node_waits_for_the_drain() {
+    let (mut node, lost) = ObservingNode::isolating();
+    for _ in 0..40 {
+        node.state.add_reports(&[], FloodAlert::Draining);
+        node.run(1, &lost);
+    }
+    assert_eq!(node.capped().len(), 2);
+    // Otherwise the nodes could keep each other waiting for good.
     assert_eq!(node.state.alert(), FloodAlert::Trouble);
+    node.run(3, &lost);
+    assert!(node.capped().is_empty());
+}
+
+#[test]
+fn victim_of_one_node_is_cleared_on_the_others() {
+    let (mut finder, lost) = ObservingNode::isolating();
+    let has_found = (0..10).any(|_| {
+        finder.run(1, &[PAGES, lost[1]]);
+        finder.state.alert() == FloodAlert::Trouble
+    });
+    assert!(has_found);
+    let mut reports = finder.state.take_reports();
+    // Without the counts, the node cannot find the victim by itself.
+    for report in &mut reports {
+        report.actual = Default::default();
+    }
+    let (mut node, _) = ObservingNode::isolating();
+    node.state.add_reports(&reports, FloodAlert::Trouble);
+    node.run(4, &lost);
+    assert_eq!(
+        node.capped(),
+        [KeyIndex::from(lost[1].known().class).to_bits()]
+    );
 }
 
 /// The other nodes took the requests that were lost to its cap for victims, and kept the cap.
@@ -282,11 +321,12 @@ fn no_cap_returns_after_the_key_is_removed() {
 fn reports_with_any_counts_keep_the_caps_few_and_finite() {
     let mut node = ObservingNode::flooded();
     let reports = (0..2000).map(|url: u32| {
+        let verdict = [FloodVerdict::Flood, FloodVerdict::Victim][url as usize % 2];
         let counts = |bits: u32| std::array::from_fn(|index| (bits >> index & 1) * u32::MAX);
         DemandReport {
             url: url % 3,
             client: Some(url as u16),
-            is_flood: true,
+            verdict: Some(verdict),
             actual: counts(url),
             usual: counts(url / 4),
         }

@@ -1,0 +1,100 @@
+//! What a review has found about a source with a cap. Times are in seconds.
+
+use super::counts::{CHANCE, CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
+use super::others::{HarmLevel, PageTimes};
+use super::rivals::Standing;
+use super::suspects::cost_factor;
+
+/// A source is held back if less than this share of its requests reaches a backend.
+const SENT_SHARE_MIN: f32 = 0.7;
+
+#[derive(Clone, Copy)]
+pub(super) struct CapReview {
+    /// The time since the previous review.
+    pub(super) seconds: f32,
+    /// What the other clients experience, and the recent requests of their quickest URL class.
+    pub(super) harm: HarmLevel,
+    pub(super) pages: PageTimes,
+    pub(super) quickest: Option<Demand>,
+    /// True if no requests arrive that could show harm, as in a process that is being replaced.
+    pub(super) is_idle: bool,
+    /// Its requests through all nodes. The number of waiting ones is an estimate.
+    pub(super) recent: Demand,
+    pub(super) current: Demand,
+    pub(super) waiting: f32,
+    pub(super) standing: Standing,
+    /// The share of the group's requests that comes through this node.
+    pub(super) share: f32,
+    /// From 0 to 1, and different on each node.
+    pub(super) random: f32,
+}
+
+impl CapReview {
+    pub(super) fn usual_time(self) -> f32 {
+        self.recent.usual.mean_time()
+    }
+
+    pub(super) fn may_poll(self) -> bool {
+        self.usual_time() >= POLL_TIME
+    }
+
+    pub(super) fn is_long_poll(self) -> bool {
+        self.usual_time() >= LONG_POLL_TIME
+    }
+
+    /// Returns its usual requests in flight through this node.
+    pub(super) fn usual_load(self) -> f32 {
+        self.recent.usual.busy / RECENT * self.share
+    }
+
+    /// Returns its requests in flight through all nodes.
+    pub(super) fn total_load(self) -> f32 {
+        self.current.actual.busy / CURRENT
+    }
+
+    /// Returns how many times the expected number of requests it sends. The waiting ones count,
+    /// because they must not all be released at once.
+    pub(super) fn growth(self) -> f32 {
+        let crowd = self.quickest.map_or(1.0, Demand::certain_growth).max(1.0);
+        let backlog = 2.0 * self.waiting / self.recent.usual.arrived.max(f32::EPSILON);
+        backlog.max(self.recent.growth() / crowd)
+    }
+
+    /// Returns how many times the expected time its requests take.
+    pub(super) fn cost(self) -> f32 {
+        self.quickest
+            .map_or(1.0, |others| cost_factor(self.recent, others))
+    }
+
+    /// The recent requests matter only while hardly any current one has ended.
+    pub(super) fn request_time(self) -> f32 {
+        let mut latest = self.current.actual;
+        latest += self.recent.actual * 0.03;
+        latest.busy / latest.ended.max(f32::EPSILON)
+    }
+
+    /// Returns the time between two of its requests that end.
+    pub(super) fn gap(self) -> f32 {
+        RECENT / (self.recent.actual.ended + 0.5)
+    }
+
+    /// Reports whether many of its requests never reach a backend. That shows even on a node that
+    /// gets too few of them for any to wait.
+    pub(super) fn is_held(self) -> bool {
+        self.recent.actual.ended < SENT_SHARE_MIN * self.recent.actual.arrived
+    }
+
+    /// Reports whether it has hardly any requests.
+    pub(super) fn has_left(self) -> bool {
+        self.recent.actual.present() + self.waiting < CHANCE
+    }
+
+    /// Reports whether its clients leave far sooner than a long poll takes. Little's law gives the
+    /// time for which they wait.
+    pub(super) fn is_impatient(self) -> bool {
+        let Demand { actual, usual } = self.recent;
+        self.is_long_poll()
+            && actual.left_share() > usual.left_share() + 0.5
+            && self.waiting < actual.left / RECENT * usual.mean_time() / 2.0
+    }
+}

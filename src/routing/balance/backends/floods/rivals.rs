@@ -1,0 +1,100 @@
+//! How a source with a cap compares with the others. Times are in seconds.
+//!
+//! Several sources can have caps although only one is the flood. The harm to the other clients does
+//! not show which, so their size and their conduct decide.
+
+use super::cap::FloodCap;
+use super::caps::FloodCaps;
+use super::counts::{Demand, LONG_POLL_TIME, POLL_TIME};
+use super::flows::{CountedFlows, FloodSource};
+use super::suspects::FLOOD_FACTOR;
+use super::url_times::SAME_SLOWDOWN;
+
+/// Long polls are spared in favour of a harmful source if they take this many times as long.
+const SLOWER_FACTOR: f32 = 1.3;
+
+/// The sources whose requests have lately waited for a cap.
+pub(super) struct Rivals {
+    capped: Vec<CappedSource>,
+}
+
+struct CappedSource {
+    source: FloodSource,
+    cap: FloodCap,
+    recent: Demand,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Standing {
+    /// True if a rival is a culprit, or usually has more requests in flight.
+    pub(super) has_rival: bool,
+    /// True if it consists of long polls, and a rival is more likely to do any harm.
+    pub(super) is_spared: bool,
+    /// True if it needs less of the backends than all its rivals.
+    pub(super) is_least: bool,
+    /// True if it could be polls that have turned into work, and no rival outweighs it.
+    pub(super) needs_probation: bool,
+}
+
+impl CappedSource {
+    /// Reports whether it would need far more of the backends than these `recent` requests. A queue
+    /// delays both, so its own must also take about as long.
+    fn outweighs(&self, recent: Demand) -> bool {
+        let Demand { actual, usual } = self.recent;
+        let ratio = actual.mean_time() / recent.actual.mean_time();
+        usual.may_be_page()
+            && ratio > SAME_SLOWDOWN.start
+            && ratio * actual.arrived > FLOOD_FACTOR * recent.actual.arrived
+    }
+}
+
+impl Rivals {
+    pub(super) fn new(caps: &FloodCaps, flows: &CountedFlows) -> Rivals {
+        let capped = caps.in_use().map(|(source, cap)| CappedSource {
+            source,
+            cap,
+            recent: caps.demand(flows, source, |flow| flow.recent),
+        });
+        Rivals {
+            capped: capped.collect(),
+        }
+    }
+
+    /// Compares a `source` that has this `cap` and these `recent` requests.
+    pub(super) fn standing(&self, source: FloodSource, cap: &FloodCap, recent: Demand) -> Standing {
+        let rivals = self.capped.iter().filter(|rival| rival.source != source);
+        let usual = recent.usual;
+        let is_to_blame = |rival: &CappedSource| {
+            let is_quicker = SLOWER_FACTOR * rival.recent.usual.mean_time() < usual.mean_time();
+            rival.cap.is_culprit() || is_quicker && rival.cap.has_done_harm()
+        };
+        // The usual time of a client is bounded by that of its URL class, which hides its polls.
+        let may_poll = usual.mean_time() >= POLL_TIME || source.client().is_some();
+        Standing {
+            is_spared: usual.mean_time() >= LONG_POLL_TIME
+                && recent.actual.mean_time() < SAME_SLOWDOWN.end * usual.mean_time()
+                && !cap.is_culprit()
+                && rivals.clone().any(is_to_blame),
+            has_rival: rivals
+                .clone()
+                .any(|rival| rival.cap.is_culprit() || rival.recent.usual.busy > usual.busy),
+            is_least: self.least() == Some(source),
+            needs_probation: may_poll && !rivals.clone().any(|rival| rival.outweighs(recent)),
+        }
+    }
+
+    /// A queue adds the same time to all requests, which favours a source with few of them. So
+    /// their time counts twice.
+    fn least(&self) -> Option<FloodSource> {
+        let weight = |rival: &&CappedSource| {
+            let actual = rival.recent.actual;
+            actual.arrived * actual.mean_time().powi(2)
+        };
+        let pages = self
+            .capped
+            .iter()
+            .filter(|rival| rival.recent.actual.has_response() && rival.recent.usual.may_be_page());
+        let least = pages.min_by(|one, other| weight(one).total_cmp(&weight(other)))?;
+        (self.capped.len() > 1).then_some(least.source)
+    }
+}

@@ -1,0 +1,76 @@
+//! For how long the clients of a group have been late or lost. Times are in seconds.
+
+use super::counts::{CHANCE, RECENT, merge_quiet};
+use super::flows::{CountedFlows, by_url};
+use super::others::HarmLevel;
+use super::suspects::is_surging_client;
+
+#[derive(Default)]
+pub(super) struct Trouble {
+    is_present: bool,
+    late_for: f32,
+    harmed_for: f32,
+    losing_for: f32,
+}
+
+impl Trouble {
+    /// Reports whether there is any sign of late or lost requests.
+    pub(super) fn is_present(&self) -> bool {
+        self.is_present
+    }
+
+    /// Returns for how long any requests have been late, including those of floods.
+    pub(super) fn late_for(&self) -> f32 {
+        self.late_for
+    }
+
+    /// Returns for how long clients without a cap have been late or lost.
+    pub(super) fn harmed_for(&self) -> f32 {
+        self.harmed_for
+    }
+
+    /// Returns for how long they have been lost, since the last measure against that.
+    pub(super) fn losing_for(&self) -> f32 {
+        self.losing_for
+    }
+
+    /// Allows a new measure some time, by counting at most these `seconds` of losses so far.
+    pub(super) fn shorten_losses(&mut self, seconds: f32) {
+        self.losing_for = self.losing_for.min(seconds);
+    }
+
+    /// Losses do not count while a cap `is_lifting`, because that cap may cause them.
+    pub(super) fn review(
+        &mut self,
+        seconds: f32,
+        flows: &CountedFlows,
+        harm: HarmLevel,
+        is_lifting: bool,
+    ) {
+        let flows = flows.iter().map(|(id, flow)| (id, flow.recent));
+        let mut urls = merge_quiet(by_url(flows.clone()).into_values());
+        // The many requests of a surging client would hide the delay of the others.
+        let steady = flows.filter(|(id, recent)| !is_surging_client(*id, *recent));
+        urls.extend(merge_quiet(by_url(steady).into_values()));
+        self.is_present = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
+        let is_late = urls
+            .iter()
+            .any(|url| url.has_settled() && url.is_troubled(CHANCE));
+        self.late_for = if is_late {
+            self.late_for + seconds
+        } else {
+            0.0
+        };
+        // A quiet site shows no harm for a moment now and then.
+        let count = |time: f32, holds: bool, decline: f32| {
+            if holds {
+                time + seconds
+            } else {
+                (time - decline * seconds).clamp(0.0, RECENT)
+            }
+        };
+        let is_losing = self.is_present && harm == HarmLevel::Losses && !is_lifting;
+        self.harmed_for = count(self.harmed_for, harm > HarmLevel::None, 1.0);
+        self.losing_for = count(self.losing_for, is_losing, 4.0);
+    }
+}
