@@ -270,7 +270,7 @@ fn find_sources(
     is_chosen: impl Fn(Demand) -> bool,
 ) -> BTreeMap<FloodSource, Demand> {
     let mut urls = by_url(flows.iter().copied());
-    urls.retain(|_, url| url.usual.arrived > 0.0 && is_chosen(*url));
+    urls.retain(|_, url| url.has_settled() && is_chosen(*url));
     let all: Demand = urls.values().copied().sum();
     let flows = flows.iter().filter(|(id, _)| urls.contains_key(&id.url));
     let mut clients = BTreeMap::<u16, Demand>::new();
