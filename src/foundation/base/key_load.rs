@@ -45,7 +45,7 @@ pub struct DemandReport {
     pub url: u32,
     /// The counter of a client, or `None` for all clients without a report of their own.
     pub client: Option<u16>,
-    /// What the node has found out about that client, or else about the class.
+    /// The node's verdict on that client, or else on the class.
     #[serde(skip)]
     pub verdict: Option<FloodVerdict>,
     /// In thousandths: the requests that have arrived and ended, their seconds in the backends,
@@ -55,7 +55,7 @@ pub struct DemandReport {
     pub usual: [u32; DEMAND_COUNTS],
 }
 
-/// What a node has found out about a client or URL class.
+/// A node's verdict on a client or URL class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FloodVerdict {
     /// The node is holding it back.

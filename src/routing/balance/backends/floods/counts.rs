@@ -74,8 +74,8 @@ impl RequestCounts {
         self.responses > 0.8
     }
 
-    /// Reports whether these usual requests are too quick to be long polls for certain. The start
-    /// of an incident may have added to their time.
+    /// Reports whether these usual requests are quick enough to be pages. The bound is generous,
+    /// because the start of an incident may have added to their time.
     pub(super) fn may_be_page(self) -> bool {
         self.arrived > 1.0 && self.mean_time() < 1.5 * LONG_POLL_TIME
     }

@@ -31,7 +31,7 @@ const LIMITED_SLOWNESS_MAX: f32 = 6.0;
 /// A queue delays nearly all requests, unlike customers that hang and retry.
 const LATE_SHARE_MIN: f32 = 0.85;
 
-/// The other nodes are asked to join, or told of a victim, for this long.
+/// An invitation or a victim is reported to the other nodes for this long.
 const INVITATION: f32 = 3.0;
 
 #[derive(Default)]

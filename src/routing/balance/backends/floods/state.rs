@@ -396,7 +396,7 @@ impl FloodState {
         }
     }
 
-    /// Reports whether the present requests may become usual.
+    /// Reports whether the current requests may become usual.
     fn is_usual(&self) -> bool {
         // Delays that no flood explains become usual in the end, and sooner just after a start.
         // Those under the adaptive limit come from a queue.
