@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use super::*;
 use crate::rng::{Purpose, Rng};
+use crate::scenario::Arrivals;
 
 /// The times of a run, in seconds.
 const ONSET: usize = 90;
@@ -151,7 +152,20 @@ fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize>
     }
 }
 
-/// Runs seeds that have failed before, or else `WEIR_SEEDS` of them from `WEIR_SEED`.
+/// Returns the requests a second at the start of the flood.
+fn rate_in_flood(scenario: &Scenario) -> f64 {
+    let time = ONSET as f64 + 1.0;
+    let kinds = scenario.traffic.kinds.iter();
+    let current = kinds.filter(|kind| (kind.at..kind.at + kind.lasts).contains(&time));
+    let rates = current.map(|kind| match kind.arrivals {
+        Arrivals::Rate(rate) => rate,
+        _ => 0.0,
+    });
+    scenario.traffic.rate(time) + rates.sum::<f64>()
+}
+
+/// Runs seeds that have failed before, or else `WEIR_SEEDS` of them from `WEIR_SEED`. Quiet sites
+/// fail most often, so `WEIR_RATE_MAX` skips those with more requests a second.
 #[test]
 #[ignore = "takes a while"]
 fn generated_floods_do_not_crowd_out_the_pages() {
@@ -163,14 +177,16 @@ fn generated_floods_do_not_crowd_out_the_pages() {
         (
             Onset::CostlierRequests,
             vec![
-                89, 402, 1165, 1231, 3527, 5439, 6455, 61065, 61089, 61198, 81164, 200081,
+                89, 402, 1165, 1231, 3527, 5439, 6455, 10633, 12747, 20943, 22781, 61065, 61089,
+                61198, 81164, 200081,
             ],
         ),
         (
             Onset::PollsTurnIntoWork,
             vec![
                 145, 168, 176, 287, 347, 349, 436, 1173, 1363, 1447, 2024, 2787, 3256, 4036, 5013,
-                6492, 6882, 7606, 8296, 8302, 62044, 62130, 65016, 65053, 92101,
+                6492, 6882, 7606, 8296, 8302, 10684, 10900, 11832, 11998, 12242, 12243, 14287,
+                16577, 17595, 18036, 18204, 18652, 19591, 21734, 62044, 62130, 65016, 65053, 92101,
             ],
         ),
     ] {
@@ -179,7 +195,11 @@ fn generated_floods_do_not_crowd_out_the_pages() {
         });
         for seed in seeds {
             let (text, policy) = draw_scenario(seed, onset);
-            let outage = longest_outage(&load(&text), policy, seed);
+            let scenario = load(&text);
+            if number("WEIR_RATE_MAX").is_some_and(|max| rate_in_flood(&scenario) > max as f64) {
+                continue;
+            }
+            let outage = longest_outage(&scenario, policy, seed);
             if outage.is_none_or(|seconds| seconds > OUTAGE_MAX) {
                 _ = write!(report, "\nWEIR_SEED={seed}, {policy}: {outage:?}\n{text}");
             }
@@ -623,4 +643,42 @@ fn honest_polls_are_served_beside_a_slow_url_that_turns_costlier() {
     let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
     let served = [0, 1].map(|kind| result.kinds[kind].availability());
     assert!(served.iter().all(|share| *share > 0.85), "{served:?}");
+}
+
+/// Nearly all of its requests were abandoned, so its cap did not grow for the patient users.
+#[test]
+#[ignore = "takes a while"]
+fn url_serves_its_users_beside_a_flood_that_leaves_at_once() {
+    let scenario = load(&format!(
+        "warmup = '{ONSET}s'\nduration = '300s'\n{}\n\
+         backends = [{{ count = 3, capacity = 8, discipline = 'sharing' }}]\n\
+         traffic = {{ rate = 14, patience = '2s', kind = [\n\
+         {{ name = 'shop', url = 2, rate = 2, patience = '5s', {slow} }},\n\
+         {{ name = 'flood', url = 2, keys = 200, rate = 58, patience = '100ms', \
+         at = '{ONSET}s', {slow} }}] }}\n\
+         group.requests_max = 'auto'",
+        work(0.2, 0.3),
+        slow = work(0.5, 0.3),
+    ));
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 1).kinds[1].availability();
+    assert!(served > 0.85, "{served}");
+}
+
+/// Timeouts in the backlog made one of two backends the last resort, and it stayed idle.
+#[test]
+#[ignore = "takes a while"]
+fn quiet_nodes_use_all_backends_again_after_a_backlog() {
+    let (text, policy) = draw_scenario(11773, Onset::CostlierRequests);
+    let scenario = load(&text);
+    let requests = seen(&scenario, &weir(&scenario, policy), 11773).1;
+    let later = requests
+        .iter()
+        .filter(|request| (200.0..300.0).contains(&request.arrived));
+    let counts = [0, 1].map(|index| {
+        later
+            .clone()
+            .filter(|one| one.backend == Some(index))
+            .count()
+    });
+    assert!(counts.iter().all(|count| *count > 50), "{counts:?}");
 }

@@ -44,7 +44,7 @@ const TRUST_MIN: f32 = 0.4;
 const LIFT_RATE: f32 = 0.1;
 
 /// Longer requests count with this time, because they may be long polls.
-const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
+pub(super) const REQUEST_TIME_MAX: f32 = AbandonedWork::HELD_MAX.as_secs_f32();
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FloodCap {
@@ -87,7 +87,7 @@ enum CapState {
 enum CapHistory {
     Untried,
     HarmfulAt(f32),
-    /// The others were harmed even at the smallest size, or the flood seems to be over.
+    /// The others were harmed even at the smallest size.
     InVain,
 }
 
@@ -323,19 +323,28 @@ impl FloodCap {
 
     /// Clears a source whose conduct shows that it is a victim, or no flood any more.
     fn release(&mut self, review: CapReview) {
+        // A page can fail its probation because of the real flood.
+        let is_proved = self.kind == FloodKind::Changed || self.conduct.has_changed();
+        if review.is_in_vain && self.is_enforced() && !is_proved && review.recent.usual.are_pages()
+        {
+            return self.clear();
+        }
         if self.state != CapState::Open {
             return;
         }
         let is_usual = self.is_in_use() && self.conduct.is_usual();
         let is_cured = is_usual && self.conduct.has_changed();
         let is_victim = is_usual && review.standing.has_rival && self.probations.may_retry();
-        let is_certain = self.conduct.is_needed_as_witness() || self.conduct.is_small();
-        if is_certain || (is_cured || is_victim) && !review.is_long_poll() {
+        let is_witness = self.conduct.is_needed_as_witness() && self.probations.may_retry();
+        // Lifting begins with a slot on each node, which its older, costly requests would fill.
+        let has_many_nodes = review.share < 0.25 && review.usual_load() < 1.0;
+        let may_lift = !(review.is_long_poll() || is_cured && has_many_nodes);
+        if is_witness || self.conduct.is_small() || (is_cured || is_victim) && may_lift {
             self.clear();
         } else if is_cured {
-            // Only its growth can show whether they are long polls again.
+            // Only its growth can show whether it is harmless again.
             self.conduct = Conduct::default();
-            self.history = CapHistory::InVain;
+            self.history = CapHistory::Untried;
         }
     }
 
@@ -416,10 +425,9 @@ impl FloodCap {
     }
 
     fn increase(&mut self, review: CapReview, round: f32) {
-        // Such requests only pile up, perhaps at a backend that the others avoid for now.
-        let is_wasted = review.recent.actual.left_share() > 0.9
-            && review.request_time() > REQUEST_TIME_MAX.max(FLOOD_FACTOR * review.usual_time());
-        if self.since_wait >= round || review.is_idle || is_wasted {
+        // Nothing would show the harm.
+        let is_blind = review.is_idle || !review.pages.are_seen && review.standing.has_lesser_rival;
+        if self.since_wait >= round || is_blind || review.is_wasted() {
             return;
         }
         let is_delayed = review.pages.show_queue();
@@ -432,7 +440,7 @@ impl FloodCap {
             is_suspect && (self.since_decrease < 2.0 * IN_USE || !review.pages.are_calm());
         let time = match self.history {
             _ if self.is_spared(review) && self.since_wait > CURRENT => return,
-            _ if self.is_spared(review) => SHORT_ROUND,
+            _ if self.is_spared(review) => review.pages.lag.max(SHORT_ROUND),
             CapHistory::InVain if review.cost() < FLOOD_FACTOR && !is_delayed => {
                 round.min(SHORT_ROUND)
             }
@@ -441,6 +449,11 @@ impl FloodCap {
             CapHistory::HarmfulAt(size) if is_wary && NEAR.contains(&(self.extra / size)) => {
                 cautious
             }
+            // Its requests are still costly, so the backends have no more room than before.
+            CapHistory::HarmfulAt(size) if review.cost() > FLOOD_FACTOR && self.extra > size => {
+                cautious
+            }
+            CapHistory::InVain if review.cost() > FLOOD_FACTOR => cautious,
             _ if is_delayed => cautious,
             _ if review.pages.are_calm() => quick,
             _ => cautious.min(3.0 * quick),

@@ -128,11 +128,9 @@ fn change_factor(review: CapReview) -> f32 {
     let explained = review.pages.explained_times(usual);
     let time = actual.sent_time() + TIME_NOISE;
     let factor = (time / (explained.end + TIME_NOISE)).max((explained.start + TIME_NOISE) / time);
-    // Long polls vary widely, so a few of them show little.
-    let chance = if review.may_poll() {
-        1.0 + 1.0 / (actual.ended + 1.0)
-    } else {
-        1.0
-    };
+    // Long polls vary widely, so a few of them show little. The short ones end first.
+    let is_quicker = review.is_long_poll() && time < usual;
+    let spread = f32::from(review.may_poll()) + f32::from(is_quicker);
+    let chance = 1.0 + spread / (actual.ended + 1.0);
     review.recent.certain_growth().max(factor / chance)
 }

@@ -24,6 +24,9 @@ pub(super) const CHANCE: f32 = 2.0;
 const LOSS_MARGIN: f32 = 0.03;
 const DELAY_MARGIN: f32 = 0.2;
 
+/// Requests are held back if less than this share of them reaches a backend.
+const SENT_SHARE_MIN: f32 = 0.7;
+
 /// The requests of some period. Counts of several clients, URL classes or nodes can be added up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RequestCounts {
@@ -78,6 +81,20 @@ impl RequestCounts {
     /// because the start of an incident may have added to their time.
     pub(super) fn may_be_page(self) -> bool {
         self.arrived > 1.0 && self.mean_time() < 1.5 * LONG_POLL_TIME
+    }
+
+    /// Reports whether these usual requests are neither long polls, nor files or cache hits.
+    pub(super) fn are_pages(self) -> bool {
+        self.may_be_page() && self.need_worker()
+    }
+
+    fn need_worker(self) -> bool {
+        self.mean_time() * 1e3 > WORK_MILLIS_MIN as f32
+    }
+
+    /// Reports whether many of these requests never reach a backend.
+    pub(super) fn are_held(self) -> bool {
+        self.ended < SENT_SHARE_MIN * self.arrived
     }
 
     /// Returns the recent requests, including the older ones that were still in flight.
@@ -191,10 +208,9 @@ impl Demand {
     /// Reports whether these requests need a worker, unlike files and polls, and take their usual
     /// time.
     pub(super) fn is_healthy_page(self) -> bool {
-        let usual = self.usual.mean_time();
-        usual * 1e3 > WORK_MILLIS_MIN as f32
+        self.usual.need_worker()
             && self.usual.responses - self.usual.late > (1.0 - DELAY_MARGIN) * self.usual.arrived
-            && self.actual.mean_time() < 1.3 * usual
+            && self.actual.mean_time() < 1.3 * self.usual.mean_time()
             && !self.is_troubled(0.0)
     }
 

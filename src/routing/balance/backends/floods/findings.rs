@@ -4,11 +4,17 @@ use std::collections::BTreeMap;
 
 use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
 use super::flows::FloodSource;
-use super::suspects::{FLOOD_FACTOR, is_slower};
+use super::suspects::{FAR_MORE, FLOOD_FACTOR, is_slower};
 use super::url_times::{SAME_SLOWDOWN, STEADY};
 
 /// A difference in time below this shows nothing.
 const NOISE: f32 = 0.05;
+
+/// A source that may be polls is not cleared for this long after a quicker one has been late.
+const DOUBT: f32 = 3.0;
+
+/// A page that was never late counts as a victim once it loses this share of its clients.
+const STARVED_SHARE: f32 = 0.3;
 
 /// A longer delay counts as this, or a few requests that hang could prolong an isolation at will.
 pub(super) const DELAY_MAX: f32 = 75.0;
@@ -18,6 +24,8 @@ pub(super) struct IsolatedSource {
     pub(super) source: FloodSource,
     pub(super) recent: Demand,
     pub(super) current: Demand,
+    /// True if it has shown under its cap that it is a flood.
+    pub(super) is_culprit: bool,
 }
 
 /// The findings of one isolation.
@@ -39,8 +47,11 @@ struct SourceFinding {
     late_time: Option<f32>,
     /// True if its latest responses took their usual time, however long ago they came.
     was_quick: bool,
-    /// Whether it has lost half of its delay, once it has been late and had a response.
+    /// Whether it has lost half of its delay, once it has been late and had a response. The
+    /// adaptive limit may have removed the delay before, so a starved page counts as improved.
     has_improved: Option<bool>,
+    /// For how much longer its time may hide a short queue, which a quicker source has shown.
+    doubt: f32,
 }
 
 impl IsolatedSource {
@@ -48,6 +59,12 @@ impl IsolatedSource {
     fn time(&self) -> f32 {
         let current = self.current.actual;
         (current.busy / current.ended).max(response_time(current))
+    }
+
+    /// Returns how much of the backends it would need. A queue adds the same time to all requests,
+    /// which favours a source with few of them. So their time counts twice.
+    fn demand(&self) -> f32 {
+        self.recent.actual.arrived * self.time().powi(2)
     }
 
     fn usual_time(&self) -> f32 {
@@ -66,6 +83,14 @@ impl IsolatedSource {
         self.time() > FLOOD_FACTOR * self.usual_time() + NOISE
     }
 
+    /// Reports whether it loses clients only because its requests wait in weir.
+    fn is_starved(&self) -> bool {
+        self.is_quick()
+            && self.is_work()
+            && self.time() < STEADY.end * self.usual_time()
+            && self.recent.actual.lost_share() > STARVED_SHARE
+    }
+
     /// Reports whether its current requests take their usual time.
     fn is_quick(&self) -> bool {
         let (current, usual) = (self.current.actual, self.recent.usual);
@@ -82,6 +107,9 @@ impl Findings {
     pub(super) fn advance(&mut self, seconds: f32) {
         self.steady_for += seconds;
         self.quick_for = self.quick_for.map(|time| time + seconds);
+        self.sources
+            .values_mut()
+            .for_each(|own| own.doubt -= seconds);
     }
 
     /// Allows more time, because the backends may only now begin to drain.
@@ -106,13 +134,18 @@ impl Findings {
                 if own.is_quick() && own.is_work() && finding.late_time.is_some() {
                     self.quick_for.get_or_insert(own.time());
                 }
-                finding.has_improved = finding.late_time.map(|late| {
-                    finding.has_improved == Some(true)
-                        || own.is_quick()
-                        || response_time(own.current.actual) < late.midpoint(own.usual_time())
-                });
+                if let Some(late) = finding.late_time {
+                    let has_halved =
+                        response_time(own.current.actual) < late.midpoint(own.usual_time());
+                    finding.has_improved =
+                        Some(finding.has_improved == Some(true) || own.is_quick() || has_halved);
+                } else if own.is_starved() {
+                    finding.has_improved = Some(true);
+                    self.quick_for.get_or_insert(own.time());
+                }
             }
         }
+        self.look_for_queue(isolated);
         // Only a new low counts, or the spread of the times could prolong an isolation for good.
         let time = response_time(
             isolated
@@ -136,12 +169,18 @@ impl Findings {
 
     /// Reports whether the recovery of a `source` would show that the caps have helped.
     pub(super) fn is_witness(&self, source: FloodSource) -> bool {
-        self.has_helped() && self.sources[&source].late_time.is_some()
+        self.has_helped() && self.sources[&source].has_improved.is_some()
     }
 
     /// Polls that have turned into work need not take any longer. So a slow source is a victim only
-    /// if another of the `isolated` ones is larger, or has stayed slow.
-    pub(super) fn is_victim(&self, own: &IsolatedSource, isolated: &[IsolatedSource]) -> bool {
+    /// if another of the `isolated` ones is larger or has stayed slow, or if the group already
+    /// `has_flood`.
+    pub(super) fn is_victim(
+        &self,
+        own: &IsolatedSource,
+        isolated: &[IsolatedSource],
+        has_flood: bool,
+    ) -> bool {
         let mut others = isolated.iter().filter(|other| other.source != own.source);
         // A slow page counts as such if nothing else can have been the victim.
         let is_quickest = !self.has_victim
@@ -154,9 +193,11 @@ impl Findings {
                 && self.quick_for.is_some_and(|time| time > RECENT / 4.0);
             has_stayed_slow || other.recent.usual.busy > own.recent.usual.busy
         };
+        let is_explained =
+            self.sources[&own.source].doubt <= 0.0 && (has_flood || others.any(explains_queue));
         own.is_quick()
             && (own.is_work() || is_quickest)
-            && (own.usual_time() < POLL_TIME || others.any(explains_queue))
+            && (own.usual_time() < POLL_TIME || is_explained)
     }
 
     /// Returns the likeliest victim, for an isolation that has found none. Returns `None` if there
@@ -191,6 +232,20 @@ impl Findings {
                 .any(|finding| finding.was_quick && finding.late_time.is_some());
         ((self.has_helped() && !is_slowdown || is_cured) && busy.count() > 1)
             .then_some(likeliest.source)
+    }
+
+    /// A short queue shows in the times of quick pages, but not in those of slow sources.
+    fn look_for_queue(&mut self, isolated: &[IsolatedSource]) {
+        for own in isolated {
+            let is_queued = |other: &IsolatedSource| {
+                !self.sources[&other.source].was_quick
+                    && other.time() < own.time()
+                    && other.demand() < FAR_MORE * own.demand()
+            };
+            if isolated.iter().any(is_queued) {
+                self.sources.entry(own.source).or_default().doubt = DOUBT;
+            }
+        }
     }
 
     /// A queue delays all sources, so half of them must improve. One may just have been repaired.

@@ -7,6 +7,14 @@
 //!
 //! The backends drain only if all nodes take part, so the node that begins invites the others.
 //! None gives up while another still waits for the drain, and a victim of one is cleared on all.
+//!
+//! | rule | without it, in single simulated floods |
+//! |---|---|
+//! | it begins early under the limit | the limit ends, and its queue causes an outage of 40 s |
+//! | it begins beside the backlog of a known flood | lost pages prolong the outage by 25 s |
+//! | a starved page is a victim | it fails, and the flood returns for 25 s |
+//! | slow sources wait while quicker ones are late | the flood is cleared; 350 s of outage |
+//! | a culprit is not cleared afterwards | its older requests cause an outage of 70 s |
 
 use std::collections::BTreeMap;
 
@@ -15,21 +23,23 @@ use super::findings::{DELAY_MAX, Findings, IsolatedSource};
 use super::flows::{CountedFlowId, FloodSource, USUAL_MEMORY, by_url};
 use super::limit_history::LimitHistory;
 use super::peers::PeerFloods;
-use super::suspects::{CROWD_GROWTH, SHARE_MIN, is_slower};
+use super::suspects::{CROWD_GROWTH, LATE_SHARE_IN_QUEUE, SHARE_MIN, is_slower};
 use super::url_times::SAME_SLOWDOWN;
 use crate::backends::attempt::AbandonedWork;
 
-/// It begins once this share of the clients is lost, so that it costs little in a slowdown. It
-/// needs fewer in a proved queue, and more while a known flood may have left a backlog.
+/// It begins once this share of the clients is lost, so that it costs little in a slowdown. While
+/// a known flood may have left a backlog, it needs the second share of all pages.
 const LOST_SHARE_MIN: f32 = 0.6;
-const LOST_SHARE_IN_QUEUE: f32 = 0.15;
 const LOST_SHARE_IN_BACKLOG: f32 = 0.9;
 
-/// While the adaptive limit works, requests take at most this many times their usual time.
-const LIMITED_SLOWNESS_MAX: f32 = 6.0;
+/// It costs about as many requests as arrive in this time. Under the adaptive limit, it begins once
+/// the limit has lost that many.
+const COST: f32 = 4.0;
 
-/// A queue delays nearly all requests, unlike customers that hang and retry.
-const LATE_SHARE_MIN: f32 = 0.85;
+/// Until the limit has lasted this long, the recent losses include those from before it. They say
+/// nothing about more than the second time.
+const LIMIT_TIME_MIN: f32 = 1.5 * RECENT;
+const LIMIT_TIME_MAX: f32 = 4.0 * RECENT;
 
 /// An invitation or a victim is reported to the other nodes for this long.
 const INVITATION: f32 = 3.0;
@@ -121,37 +131,32 @@ impl Isolation {
         has_backlog: bool,
         limit: &LimitHistory,
     ) -> Vec<FloodSource> {
-        let late = find_sources(flows, is_delayed);
+        let late = find_sources(flows, |url| url.has_settled() && is_delayed(url));
         let delayed: Demand = late.values().copied().sum();
         // Long polls that have turned into work can fill a queue without taking longer. Unlike
         // backends that hang, a queue still gives responses.
         let has_queue = limit.has_seen_queue()
             || !self.is_active() && 4.0 * delayed.actual.responses > delayed.actual.arrived;
         let sources = find_sources(flows, |url| {
-            is_delayed(url) || has_queue && url.usual.mean_time() >= POLL_TIME
+            let may_poll = url.usual.mean_time() >= POLL_TIME;
+            // The node that invites the others has found a suspect, which may be these polls.
+            url.has_settled() && (is_delayed(url) || has_queue && may_poll)
+                || self.is_invited() && may_poll
         });
         if self.is_active() {
             if !late.is_empty() && self.lasted < 4.0 * RECENT {
                 self.findings.postpone();
             }
         } else {
-            let is_severe = |Demand { actual, usual }| {
-                // At first, requests that wait for the limit in vain only show that it works.
-                let unsent = (actual.arrived - actual.ended).max(0.0);
-                let is_still_queued = actual.mean_time() > LIMITED_SLOWNESS_MAX * usual.mean_time()
-                    && actual.lost - unsent > LOST_SHARE_IN_QUEUE * actual.judged;
-                let is_still_lost = actual.lost_share() > 2.0 * LOST_SHARE_IN_QUEUE;
-                let has_limit_failed = is_still_queued && limit.limited_for() > 2.0 * RECENT
-                    || is_still_lost && limit.limited_for() > 4.0 * RECENT;
-                if has_backlog {
-                    actual.lost_share() > LOST_SHARE_IN_BACKLOG
-                } else {
-                    actual.lost_share() > LOST_SHARE_MIN || has_limit_failed
-                }
+            let is_needed = if has_backlog {
+                let urls = by_url(flows.iter().copied()).into_values();
+                let pages: Demand = urls.filter(|url| url.usual.are_pages()).sum();
+                pages.loses_clients() && pages.actual.lost_share() > LOST_SHARE_IN_BACKLOG
+            } else {
+                let mut suspects = sources.keys();
+                suspects.any(|suspect| is_severe(others(*suspect, &late, flows), limit))
             };
-            // The backlog of a known flood is likelier than polls that show no change.
-            let suspects = if has_backlog { &late } else { &sources };
-            let is_own = self.is_due(delayed) && crowds_out(suspects, &late, flows, is_severe);
+            let is_own = is_needed && self.is_due(delayed);
             if !is_own && !self.is_invited() {
                 return Vec::new();
             }
@@ -173,11 +178,12 @@ impl Isolation {
     }
 
     /// Returns the `isolated` sources that take their usual time again, or `None` if the backends
-    /// have become slower for all of them.
+    /// have become slower for all of them. `has_flood` is true if a flood is already known.
     pub(super) fn review(
         &mut self,
         isolated: &[IsolatedSource],
         may_have_backlog: bool,
+        has_flood: bool,
         peers: &PeerFloods,
     ) -> Option<Vec<FloodSource>> {
         self.findings.record(isolated);
@@ -195,9 +201,13 @@ impl Isolation {
         // A faulty node must not keep it up for good.
         let is_awaited = peers.are_draining() && self.lasted < 2.0 * DELAY_MAX;
         let mut cleared = Vec::new();
-        for own in isolated {
-            let counts = !self.is_active() || self.findings.is_witness(own.source);
-            if counts && self.findings.is_victim(own, isolated) {
+        // The conduct of a culprit decides when its cap ends.
+        let is_active = self.is_active();
+        for own in isolated.iter().filter(|own| is_active || !own.is_culprit) {
+            let is_witness = self.findings.is_witness(own.source);
+            // The other nodes must have time to join.
+            let counts = !self.is_active() || is_witness && !self.has_just_begun();
+            if counts && self.findings.is_victim(own, isolated, has_flood) {
                 self.victims.insert(own.source, INVITATION);
                 cleared.push(own.source);
             } else if peers.have_cleared(own.source) {
@@ -244,23 +254,29 @@ fn are_mostly_unanswered(recent: RequestCounts) -> bool {
     recent.responses <= 0.8 * recent.ended && 2.0 * recent.busy > awaited * recent.ended
 }
 
-/// Reports whether most clients of the `late` sources are lost, apart from those of any one of the
-/// `suspects`. A single client is no victim, or it could get others capped by leaving.
-fn crowds_out(
-    suspects: &BTreeMap<FloodSource, Demand>,
+/// Returns the requests of the `late` sources apart from a `suspect`, and those of the healthy
+/// pages. A single client is no victim, or it could get others capped by leaving.
+fn others(
+    suspect: FloodSource,
     late: &BTreeMap<FloodSource, Demand>,
     flows: &[(CountedFlowId, Demand)],
-    is_severe: impl Fn(Demand) -> bool,
-) -> bool {
+) -> Demand {
     let urls = by_url(flows.iter().copied()).into_values();
-    let healthy: Demand = urls.filter(|url| url.is_healthy_page()).sum();
-    suspects.keys().any(|suspect| {
-        let others = late
-            .iter()
-            .filter(|(source, _)| *source != suspect && matches!(source, FloodSource::Url(_)));
-        let others: Demand = others.map(|(_, own)| *own).chain([healthy]).sum();
-        others.loses_clients() && is_severe(others) && others.actual.late_share() > LATE_SHARE_MIN
-    })
+    let healthy = urls.filter(|url| url.is_healthy_page());
+    let late = late
+        .iter()
+        .filter(|(source, _)| **source != suspect && source.client().is_none());
+    late.map(|(_, own)| *own).chain(healthy).sum()
+}
+
+/// Reports whether so many `victims` are lost that an isolation is worth its cost.
+fn is_severe(victims: Demand, limit: &LimitHistory) -> bool {
+    let lost_share = victims.actual.lost_share();
+    let has_queue = victims.actual.late_share() > LATE_SHARE_IN_QUEUE;
+    let limited_for = limit.limited_for().max(limit.drained_for());
+    let has_limit_failed =
+        limited_for > LIMIT_TIME_MIN && lost_share * limited_for.min(LIMIT_TIME_MAX) > COST;
+    victims.loses_clients() && (has_queue && lost_share > LOST_SHARE_MIN || has_limit_failed)
 }
 
 /// Returns the busy clients of the chosen URL classes, and the rest of those classes. A client of
@@ -270,7 +286,7 @@ fn find_sources(
     is_chosen: impl Fn(Demand) -> bool,
 ) -> BTreeMap<FloodSource, Demand> {
     let mut urls = by_url(flows.iter().copied());
-    urls.retain(|_, url| url.has_settled() && is_chosen(*url));
+    urls.retain(|_, url| is_chosen(*url));
     let all: Demand = urls.values().copied().sum();
     let flows = flows.iter().filter(|(id, _)| urls.contains_key(&id.url));
     let mut clients = BTreeMap::<u16, Demand>::new();

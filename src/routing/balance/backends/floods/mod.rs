@@ -19,6 +19,7 @@ mod peers;
 mod probation;
 mod review;
 mod rivals;
+mod slowdown;
 mod state;
 mod suspects;
 #[cfg(test)]

@@ -1,23 +1,24 @@
 //! What a review has found about a source with a cap. Times are in seconds.
 
+use super::cap::REQUEST_TIME_MAX;
 use super::counts::{CHANCE, CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT};
 use super::others::{HarmLevel, PageTimes};
 use super::rivals::Standing;
-use super::suspects::cost_factor;
-
-/// A source is held back if less than this share of its requests reaches a backend.
-const SENT_SHARE_MIN: f32 = 0.7;
+use super::suspects::{FLOOD_FACTOR, cost_factor};
 
 #[derive(Clone, Copy)]
 pub(super) struct CapReview {
     /// The time since the previous review.
     pub(super) seconds: f32,
+    pub(super) is_client: bool,
     /// What the other clients experience, and the recent requests of their quickest URL class.
     pub(super) harm: HarmLevel,
     pub(super) pages: PageTimes,
     pub(super) quickest: Option<Demand>,
     /// True if no requests arrive that could show harm, as in a process that is being replaced.
     pub(super) is_idle: bool,
+    /// True if clients have long been lost, although the sources with caps have left the backends.
+    pub(super) is_in_vain: bool,
     /// Its requests through all nodes. The number of waiting ones is an estimate.
     pub(super) recent: Demand,
     pub(super) current: Demand,
@@ -81,12 +82,25 @@ impl CapReview {
     /// Reports whether many of its requests never reach a backend. That shows even on a node that
     /// gets too few of them for any to wait.
     pub(super) fn is_held(self) -> bool {
-        self.recent.actual.ended < SENT_SHARE_MIN * self.recent.actual.arrived
+        self.recent.actual.are_held()
     }
 
     /// Reports whether it has hardly any requests.
     pub(super) fn has_left(self) -> bool {
         self.recent.actual.present() + self.waiting < CHANCE
+    }
+
+    /// Reports whether more of its requests would serve nobody. They take longer than its clients
+    /// wait, or pile up, perhaps at a backend that the others avoid for now.
+    pub(super) fn is_wasted(self) -> bool {
+        let actual = self.recent.actual;
+        let patience = self.waiting * RECENT / actual.left;
+        let time = self.request_time();
+        let piles_up = time > REQUEST_TIME_MAX.max(FLOOD_FACTOR * self.usual_time());
+        // The honest users of a URL may be more patient than its flood.
+        let is_served = actual.arrived - actual.left > 0.1 * actual.ended;
+        let is_too_slow = time > patience && !is_served && (self.is_client || self.is_long_poll());
+        actual.left_share() > 0.9 && (piles_up || is_too_slow)
     }
 
     /// Reports whether its clients leave far sooner than a long poll takes. Little's law gives the

@@ -6,7 +6,7 @@
 use super::cap::FloodCap;
 use super::caps::FloodCaps;
 use super::counts::{Demand, LONG_POLL_TIME, POLL_TIME};
-use super::flows::{CountedFlows, FloodSource};
+use super::flows::{CountedFlows, FloodSource, by_url};
 use super::suspects::FLOOD_FACTOR;
 use super::url_times::SAME_SLOWDOWN;
 
@@ -16,6 +16,10 @@ const SLOWER_FACTOR: f32 = 1.3;
 /// The sources whose requests have lately waited for a cap.
 pub(super) struct Rivals {
     capped: Vec<CappedSource>,
+    /// The one of them that needs the least of the backends, among those that may be pages.
+    least: Option<FloodSource>,
+    /// The page that usually has the fewest requests in flight, whether or not it has a cap.
+    smallest_page: Option<FloodSource>,
 }
 
 struct CappedSource {
@@ -32,7 +36,10 @@ pub(super) struct Standing {
     pub(super) is_spared: bool,
     /// True if it needs less of the backends than all its rivals.
     pub(super) is_least: bool,
-    /// True if it could be polls that have turned into work, and no rival outweighs it.
+    /// True if one of its rivals does instead.
+    pub(super) has_lesser_rival: bool,
+    /// True if it could be polls that have turned into work, and no rival outweighs it. The
+    /// smallest page is exempt, because only a page without a cap can show harm.
     pub(super) needs_probation: bool,
 }
 
@@ -50,13 +57,27 @@ impl CappedSource {
 
 impl Rivals {
     pub(super) fn new(caps: &FloodCaps, flows: &CountedFlows) -> Rivals {
-        let capped = caps.in_use().map(|(source, cap)| CappedSource {
+        let capped = caps.iter().map(|(source, cap)| CappedSource {
             source,
             cap,
             recent: caps.demand(flows, source, |flow| flow.recent),
         });
+        // The adaptive limit may admit fewer requests than the cap.
+        let is_held = |one: &CappedSource| {
+            one.cap.is_in_use() || one.cap.is_enforced() && one.recent.actual.are_held()
+        };
+        let capped: Vec<_> = capped.filter(is_held).collect();
+        let flows = flows
+            .iter()
+            .filter(|(id, _)| caps.counts_for(*id, FloodSource::Url(id.url)));
+        let urls = by_url(flows.map(|(id, flow)| (id, flow.recent))).into_iter();
+        let pages = urls.filter(|(_, url)| url.usual.may_be_page());
+        let smallest =
+            pages.min_by(|(_, one), (_, other)| one.usual.busy.total_cmp(&other.usual.busy));
         Rivals {
-            capped: capped.collect(),
+            least: find_least(&capped),
+            smallest_page: smallest.map(|(url, _)| FloodSource::Url(url)),
+            capped,
         }
     }
 
@@ -78,23 +99,26 @@ impl Rivals {
             has_rival: rivals
                 .clone()
                 .any(|rival| rival.cap.is_culprit() || rival.recent.usual.busy > usual.busy),
-            is_least: self.least() == Some(source),
-            needs_probation: may_poll && !rivals.clone().any(|rival| rival.outweighs(recent)),
+            is_least: self.least == Some(source),
+            has_lesser_rival: self.least.is_some_and(|least| least != source),
+            needs_probation: may_poll
+                && (self.smallest_page != Some(source) || cap.is_culprit())
+                && !rivals.clone().any(|rival| rival.outweighs(recent)),
         }
     }
+}
 
-    /// A queue adds the same time to all requests, which favours a source with few of them. So
-    /// their time counts twice.
-    fn least(&self) -> Option<FloodSource> {
-        let weight = |rival: &&CappedSource| {
-            let actual = rival.recent.actual;
-            actual.arrived * actual.mean_time().powi(2)
-        };
-        let pages = self
-            .capped
-            .iter()
-            .filter(|rival| rival.recent.actual.has_response() && rival.recent.usual.may_be_page());
-        let least = pages.min_by(|one, other| weight(one).total_cmp(&weight(other)))?;
-        (self.capped.len() > 1).then_some(least.source)
-    }
+/// A queue adds the same time to all requests, which favours a source with few of them. So their
+/// time counts twice.
+fn find_least(capped: &[CappedSource]) -> Option<FloodSource> {
+    let weight = |rival: &&CappedSource| {
+        let actual = rival.recent.actual;
+        actual.arrived * actual.mean_time().powi(2)
+    };
+    let pages = capped
+        .iter()
+        .filter(|rival| rival.recent.actual.has_response() && rival.recent.usual.may_be_page());
+    let has_choice = pages.clone().count() > 1;
+    let least = pages.min_by(|one, other| weight(one).total_cmp(&weight(other)))?;
+    (has_choice || capped.len() > 1 && !least.cap.is_culprit()).then_some(least.source)
 }

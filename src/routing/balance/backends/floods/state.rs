@@ -10,7 +10,7 @@ use weir_state::LimitPhase;
 
 use super::cap::FloodCap;
 use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
-use super::counts::{CURRENT, Demand, POLL_TIME, RECENT, merge_quiet};
+use super::counts::{CURRENT, Demand, RECENT, merge_quiet};
 use super::findings::IsolatedSource;
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
@@ -21,7 +21,10 @@ use super::others::{HarmLevel, OtherClients};
 use super::peers::PeerFloods;
 use super::review::CapReview;
 use super::rivals::Rivals;
-use super::suspects::{self, FLOOD_FACTOR, FloodKind, SHARE_MIN, Suspect, is_surging_client};
+use super::slowdown::{self, SlowdownSearch};
+use super::suspects::{
+    self, FLOOD_FACTOR, FloodKind, GroupTrouble, SHARE_MIN, Suspect, is_surging_client,
+};
 use super::trouble::Trouble;
 use super::url_times::{KnownClass, UrlTimes};
 use crate::backends::attempt::AbandonedWork;
@@ -60,8 +63,7 @@ pub(super) struct FloodState {
     /// The time for which it has seen the group without trouble.
     calm_total: f32,
     trouble: Trouble,
-    /// For how long the smallest caps have not helped.
-    in_vain_for: f32,
+    slowdown: SlowdownSearch,
 }
 
 /// A request that is being counted.
@@ -88,7 +90,7 @@ pub struct HandedFloods {
 impl FloodState {
     /// Reports whether this node needs exact counts, and those of the other nodes.
     pub(super) fn is_alert(&self) -> bool {
-        self.trouble.is_present() || self.caps.has_floods() || self.caps.is_lifting()
+        self.is_troubled() || self.caps.has_floods() || self.caps.is_lifting()
     }
 
     pub(super) fn alert(&self) -> FloodAlert {
@@ -363,12 +365,17 @@ impl FloodState {
             self.age = 0.0;
             self.calm_total = 0.0;
         }
-        self.trouble
-            .review(seconds, &self.flows, self.harm(), self.caps.is_lifting());
+        self.trouble.review(
+            seconds,
+            &self.flows,
+            |id, recent| shows_harm(&self.urls, id, recent),
+            self.harm(),
+            self.caps.is_lifting(),
+        );
         if self.trouble.late_for() == 0.0 && !self.caps.has_floods() && !self.flows.has_outage() {
             self.calm_total += seconds;
         }
-        if self.trouble.is_present() && !self.urls.is_empty() {
+        if self.is_troubled() && !self.urls.is_empty() {
             if !has_seen_calm && self.flows.has_outage() {
                 self.flows.forget_unsettled();
             }
@@ -396,6 +403,10 @@ impl FloodState {
         }
     }
 
+    fn is_troubled(&self) -> bool {
+        self.trouble.is_present() || self.limit.has_proved_queue()
+    }
+
     /// Reports whether the current requests may become usual.
     fn is_usual(&self) -> bool {
         // Delays that no flood explains become usual in the end, and sooner just after a start.
@@ -407,7 +418,8 @@ impl FloodState {
         // An isolation may have yet to begin, and needs the times from before the incident.
         let is_undecided =
             (RECENT..USUAL_MEMORY).contains(&losing_for) && !self.isolation.has_failed() && !is_new;
-        self.caps.in_force().next().is_none() && (late_for == 0.0 || has_lasted) && !is_undecided
+        let is_calm = late_for == 0.0 && (is_new || !self.limit.has_proved_queue());
+        self.caps.in_force().next().is_none() && (is_calm || has_lasted) && !is_undecided
     }
 
     fn find_floods(&mut self) {
@@ -431,7 +443,12 @@ impl FloodState {
                 RECENT
             };
             let has_lasted = self.trouble.losing_for() > time_min;
-            let flood = suspects::find(&flows, capped_time, has_lasted);
+            let group = GroupTrouble {
+                capped_time,
+                has_lasted,
+                is_limited: self.limit.has_proved_queue(),
+            };
+            let flood = suspects::find(&flows, group);
             // A backlog under a hash, or an isolation, has delayed some far more than others.
             let are_times_fair = !self.has_backlog() && !self.isolation.has_just_ended();
             let flood = flood.filter(|flood| flood.has_grown || are_times_fair);
@@ -439,12 +456,17 @@ impl FloodState {
             let is_doubtful = flood.is_none_or(|flood| {
                 flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))
             });
+            let may_isolate = is_doubtful && self.has_seen_calm();
             let is_needed =
-                is_doubtful && has_lasted && self.has_seen_calm() && !self.caps.is_lifting();
+                may_isolate && self.trouble.losing_for() > RECENT && !self.caps.is_lifting();
             if self.isolation.is_active() || self.isolation.is_invited() || is_needed {
-                self.isolate(&flows);
+                self.isolate(&flows, self.has_backlog() || is_explained && !has_lasted);
             }
-            let Some(flood) = flood.filter(|_| !self.isolation.is_active()) else {
+            // Under the adaptive limit, an isolation begins soon, unless there is a crowd.
+            let can_wait = may_isolate
+                && self.limit.has_seen_queue()
+                && self.trouble.losing_for() < 3.0 * RECENT;
+            let Some(flood) = flood.filter(|_| !self.isolation.is_active() && !can_wait) else {
                 return;
             };
             self.trouble.shorten_losses(RECENT);
@@ -528,11 +550,8 @@ impl FloodState {
         }
     }
 
-    fn isolate(&mut self, flows: &[(CountedFlowId, Demand)]) {
-        for source in self
-            .isolation
-            .select(flows, self.has_backlog(), &self.limit)
-        {
+    fn isolate(&mut self, flows: &[(CountedFlowId, Demand)], has_backlog: bool) {
+        for source in self.isolation.select(flows, has_backlog, &self.limit) {
             let least = CAP_MIN * self.flows.local_share();
             self.flows.discard_pending();
             self.caps
@@ -551,64 +570,46 @@ impl FloodState {
             source,
             recent: self.demand(source, |flow| flow.recent),
             current: self.demand(source, |flow| flow.current),
+            is_culprit: self.caps.get(source).is_some_and(FloodCap::is_culprit),
         });
         let isolated: Vec<_> = isolated.collect();
-        match self
+        let has_flood = self
+            .caps
+            .in_use()
+            .any(|(_, cap)| !cap.is_isolated() || cap.is_culprit());
+        let verdict = self
             .isolation
-            .review(&isolated, self.has_backlog(), &self.peers)
-        {
-            Some(cleared) => self.caps.lift(&cleared),
-            None => self.caps.end_isolation(),
+            .review(&isolated, self.has_backlog(), has_flood, &self.peers);
+        let Some(cleared) = verdict else {
+            return self.caps.end_isolation();
+        };
+        self.caps.lift(&cleared);
+        for (url, times) in &mut self.urls {
+            if cleared.contains(&FloodSource::Url(*url)) {
+                times.note_victim();
+            }
         }
     }
 
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
     fn look_for_slowdown(&mut self, seconds: f32) {
-        if !self.have_floods_left() {
-            self.in_vain_for = 0.0;
+        let is_settled =
+            !self.isolation.is_active() && !self.caps.is_lifting() && !self.has_backlog();
+        if self.held_back() == 0
+            || !is_settled
+            || !slowdown::have_floods_left(&self.flows, &self.caps)
+        {
+            self.slowdown = SlowdownSearch::default();
             return self.urls.values_mut().for_each(UrlTimes::drop_suspicion);
         }
-        self.in_vain_for += seconds;
-        if self.in_vain_for < RECENT || self.harm() == HarmLevel::None {
+        if !self.slowdown.advance(seconds, self.harm()) {
             return;
         }
-        self.in_vain_for = 0.0;
-        let OtherClients { recent, current } = self.others();
-        let mut load = 0.0;
-        for (url, recent) in recent {
-            if let Some(times) = self.urls.get_mut(&url)
-                && recent.is_troubled(0.0)
-            {
-                // It is about to recover.
-                if current[&url].actual.late_share() < 0.5 * recent.actual.late_share() {
-                    times.drop_suspicion();
-                }
-
-                times.suspect_slowdown(recent.actual);
-                load += current[&url].actual.busy / CURRENT;
-            }
-        }
+        let load = slowdown::check_urls(&self.others(), &mut self.urls);
         if self.harm() == HarmLevel::None {
             self.caps
                 .relax(CAP_SHARE_MIN / 2.0 * load * self.flows.local_share());
         }
-    }
-
-    fn have_floods_left(&self) -> bool {
-        let current = |is_capped| -> Demand {
-            let flows = self.flows.iter();
-            let flows = flows.filter(|(id, _)| self.caps.is_capped(*id) == is_capped);
-            flows.map(|(_, flow)| flow.current).sum()
-        };
-        let (floods, others) = (current(true), current(false));
-        // A cap leaves its source the usual requests.
-        let usual = floods.usual.busy.min(floods.usual.arrived * POLL_TIME);
-        self.held_back() > 0
-            && !self.isolation.is_active()
-            && !self.caps.is_lifting()
-            && self.caps.in_use().all(|(_, cap)| cap.is_at_minimum())
-            && !self.has_backlog()
-            && 4.0 * (floods.actual.busy - 1.5 * usual) <= others.actual.busy
     }
 
     fn review_caps(&mut self, seconds: f32, others: &OtherClients) {
@@ -632,10 +633,12 @@ impl FloodState {
             standing.is_spared &= may_spare;
             let review = CapReview {
                 seconds,
+                is_client: source.client().is_some(),
                 harm,
                 pages,
                 quickest: others.quickest(source),
                 is_idle: self.seconds_since(self.arrived_micros) > CURRENT,
+                is_in_vain: self.slowdown.are_caps_in_vain(),
                 recent,
                 current: self.demand(source, |flow| flow.current),
                 waiting: self.waiting(source) as f32 / share,
@@ -664,7 +667,7 @@ impl FloodState {
         };
         OtherClients::new(self.flows.iter().filter(|(id, flow)| {
             let is_flood = self.caps.is_capped(*id) || id.sources().any(was_flood);
-            !is_flood && !is_surging_client(*id, flow.recent)
+            !is_flood && shows_harm(&self.urls, *id, flow.recent)
         }))
     }
 
@@ -698,6 +701,13 @@ impl FloodState {
     fn seconds_since(&self, micros: u64) -> f32 {
         self.now_micros.saturating_sub(micros) as f32 / 1e6
     }
+}
+
+/// The many requests of a surging client, or the long polls of one, would hide the delay of the
+/// other users of their URL class.
+fn shows_harm(urls: &BTreeMap<UrlId, UrlTimes>, id: CountedFlowId, recent: Demand) -> bool {
+    let times = urls.get(&id.url);
+    !is_surging_client(id, recent) && !times.is_some_and(|times| times.is_set_apart(id.client))
 }
 
 /// Returns the counter of the queue for a source. A URL class has none before its first request.

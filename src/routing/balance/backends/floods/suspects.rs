@@ -2,12 +2,19 @@
 //!
 //! Each is compared with its own past and with its victims. A slow database or a crowd changes all
 //! requests alike, so neither makes a flood.
+//!
+//! | rule | without it, in single simulated floods |
+//! |---|---|
+//! | under the limit, the costliest source needs no losses | it becomes usual; an outage of 80 s |
+//! | a deserted source needs only delayed victims | its backlog causes an outage of 30 s |
+//! | a client that fills one backend of a hash is a flood | two minutes pass before it gets a cap |
+//! | the main client of a URL gets its cap | the other users of that URL are lost for 50 s |
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::counts::{CHANCE, Demand, POLL_TIME, RECENT, RequestCounts, merge_quiet};
+use super::counts::{CHANCE, Demand, RECENT, RequestCounts, merge_quiet};
 use super::flows::{CountedFlowId, FloodSource, UrlId, by_url};
 
 /// A flood needs this many times the backend time that its past and the other requests explain.
@@ -17,12 +24,15 @@ pub(super) const FLOOD_FACTOR: f32 = 2.0;
 pub(super) const SHARE_MIN: f32 = 1.0 / 12.0;
 
 /// By this factor, one time or load is far above another.
-const FAR_MORE: f32 = 3.0;
+pub(super) const FAR_MORE: f32 = 3.0;
 
 /// With this many times the usual requests, there is a crowd. It excuses at most the second factor,
 /// because it may be another flood.
 pub(super) const CROWD_GROWTH: f32 = 1.3;
 const CROWD_GROWTH_MAX: f32 = 12.0;
+
+/// A queue that all clients share delays nearly all requests, unlike customers that hang and retry.
+pub(super) const LATE_SHARE_IN_QUEUE: f32 = 0.85;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum FloodKind {
@@ -47,14 +57,21 @@ pub(super) struct Suspect {
     usual_requests: f32,
 }
 
+/// What is known about the group, apart from its requests.
+#[derive(Clone, Copy)]
+pub(super) struct GroupTrouble {
+    /// The recent backend time of the known floods.
+    pub(super) capped_time: f32,
+    /// True if clients have been lost for so long that an unchanged source may be the flood.
+    pub(super) has_lasted: bool,
+    /// True if the adaptive limit has proved a queue. The limit hides the harm, so the pages are
+    /// then victims of any source that has become far costlier than all of them.
+    pub(super) is_limited: bool,
+}
+
 /// Returns the flood among these recent `flows` whose cap would hold back the fewest usual
-/// requests. Known floods have used `capped_time`. An unchanged source qualifies only if the loss
-/// of clients `has_lasted`.
-pub(super) fn find(
-    flows: &[(CountedFlowId, Demand)],
-    capped_time: f32,
-    has_lasted: bool,
-) -> Option<Suspect> {
+/// requests.
+pub(super) fn find(flows: &[(CountedFlowId, Demand)], group: GroupTrouble) -> Option<Suspect> {
     let mut sources = BTreeMap::<FloodSource, Demand>::new();
     for (id, demand) in flows {
         for source in id.sources() {
@@ -66,16 +83,31 @@ pub(super) fn find(
         .filter(|(source, own)| {
             is_significant(*source, own.actual) && stands_out(*source, *own, flows)
         })
-        .filter_map(|(source, own)| Suspect::examine(source, own, flows, has_lasted))
+        .filter_map(|(source, own)| Suspect::examine(source, own, flows, group))
         .collect();
     let largest = suspects
         .iter()
         .map(|suspect| suspect.excess)
-        .fold(capped_time, f32::max);
-    suspects
+        .fold(group.capped_time, f32::max);
+    let mut flood = suspects
         .into_iter()
         .filter(|suspect| suspect.excess > SHARE_MIN * largest)
-        .min_by(|one, other| one.price().total_cmp(&other.price()))
+        .min_by(|one, other| one.price().total_cmp(&other.price()))?;
+    flood.source = main_client(flood.source, flows).unwrap_or(flood.source);
+    Some(flood)
+}
+
+/// Returns the client that has two thirds of the backend time of a `source`. One that also uses
+/// other URL classes may be a proxy, and does not count.
+fn main_client(source: FloodSource, flows: &[(CountedFlowId, Demand)]) -> Option<FloodSource> {
+    let flows_of = |source| flows.iter().filter(move |(id, _)| id.is_from(source));
+    let total = |source| flows_of(source).map(|(_, own)| *own).sum::<Demand>().actual;
+    let (id, Demand { actual, .. }) = flows_of(source)
+        .max_by(|(_, one), (_, other)| one.actual.busy.total_cmp(&other.actual.busy))?;
+    let client = FloodSource::Client(id.client?);
+    let has_most =
+        1.5 * actual.busy > total(source).busy && actual.arrived > 0.9 * total(client).arrived;
+    (has_most && is_significant(client, *actual)).then_some(client)
 }
 
 /// Returns the new clients that account for most requests of a URL class.
@@ -121,8 +153,11 @@ pub(super) fn cost_factor(own: Demand, others: Demand) -> f32 {
         return 1.0;
     }
     // A queue adds the same time to all requests, and a shared CPU multiplies them alike.
-    let usual_ratio = own.usual.mean_time() / others.usual.mean_time();
-    let explained = (others.actual.time_bound() * usual_ratio.max(1.0)).max(own.usual.mean_time());
+    // The times of slow pages vary, so only half of their lead is subtracted.
+    let (usual, time) = (own.usual.mean_time(), others.actual.time_bound());
+    let lead = (others.usual.mean_time().min(time) - usual).max(0.0);
+    let scaled = time * usual / others.usual.mean_time();
+    let explained = (time - lead / 2.0).max(scaled).max(usual);
     let certainty = own.actual.present() / (own.actual.present() + 1.0);
     (certainty * own.actual.mean_time() / explained).max(1.0)
 }
@@ -138,7 +173,7 @@ impl Suspect {
         source: FloodSource,
         own: Demand,
         flows: &[(CountedFlowId, Demand)],
-        has_lasted: bool,
+        group: GroupTrouble,
     ) -> Option<Suspect> {
         let others = by_url(
             flows
@@ -149,10 +184,16 @@ impl Suspect {
         let others = merge_quiet(others.into_values());
         let gain = |demand: &Demand| demand.actual.busy - demand.usual.busy;
         let has_gained_most = others.iter().all(|url| gain(url) < gain(&own));
+        let is_page = |url: &Demand| url.is_established() && url.usual.are_pages();
+        let mut pages = others.iter().filter(|url| is_page(url));
+        let is_costliest =
+            group.is_limited && pages.all(|url| cost_factor(own, *url) > FLOOD_FACTOR);
         let victims: Demand = others
             .iter()
             .copied()
-            .filter(|url| url.loses_clients() || is_crowded_out(*url, own))
+            .filter(|url| {
+                url.loses_clients() || is_crowded_out(*url, own) || is_costliest && is_page(url)
+            })
             .sum();
         if !victims.is_established() || !shares_queue(own, victims, others.iter().copied()) {
             return None;
@@ -162,8 +203,8 @@ impl Suspect {
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
-        } else if has_lasted && has_gained_most && is_dominant(source, own, victims)
-            || is_deserted(own) && own.actual.busy > FAR_MORE * victims.actual.busy
+        } else if group.has_lasted && has_gained_most && is_dominant(source, own, victims)
+            || is_deserted(own) && 2.0 * own.actual.busy > victims.actual.busy
         {
             FloodKind::Dominant
         } else {
@@ -221,13 +262,13 @@ fn shares_queue(own: Demand, victims: Demand, others: impl Iterator<Item = Deman
         || is_widespread && is_wasted && own.actual.busy > victims.actual.busy
 }
 
-/// Reports whether a URL class is clearly delayed beside a far larger `suspect`. By the time
-/// that patient clients give up, the backlog could take minutes.
+/// Reports whether a URL class is clearly delayed beside a far larger or a deserted `suspect`. By
+/// the time that patient clients give up, the backlog could take minutes.
 fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
     url.is_established()
         && url.is_piling_up(RECENT)
         && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 0.5
-        && suspect.actual.busy > FAR_MORE * url.actual.busy
+        && (suspect.actual.busy > FAR_MORE * url.actual.busy || is_deserted(suspect))
 }
 
 /// Returns how many times their usual requests the delayed URL classes have; at least 1.
@@ -242,14 +283,13 @@ fn crowd_growth(urls: impl Iterator<Item = Demand>) -> f32 {
     }
 }
 
-/// Reports whether nearly all clients of slow requests have begun to leave long before those are
-/// late. Polls that have turned into work may show no other change, and a cap costs them little.
+/// Reports whether most clients have begun to leave long before their requests are late. Polls that
+/// have turned into work may show no other change, and a cap costs them little.
 fn is_deserted(own: Demand) -> bool {
     let left_early = own.actual.left - own.actual.lost;
     own.is_established()
-        && own.usual.mean_time() >= POLL_TIME
         && left_early > CHANCE + (own.usual.left_share() + 0.5) * own.actual.arrived
-        && own.actual.left_share() > 0.9
+        && own.actual.left_share() > 0.75
 }
 
 /// A flood counts as usual if it has grown slowly, or was there before the group had the key.
@@ -259,11 +299,11 @@ fn is_dominant(source: FloodSource, own: Demand, victims: Demand) -> bool {
         share > 1.0 && own.actual.mean_time() > FLOOD_FACTOR * victims.actual.time_bound();
     // Long polls take no longer in an overload.
     let is_delayed = own.has_settled() && is_slower(own);
-    // With a hash, one client fills only one backend.
-    let lost_share_min = if source.client().is_some() && share > FAR_MORE {
-        0.2
-    } else {
-        0.5
-    };
-    victims.actual.lost_share() > lost_share_min && is_heavy && is_delayed
+    // With a hash, one client fills only one backend. All its requests fail, but not all others.
+    let fills_backend = source.client().is_some() && share > FAR_MORE;
+    let is_worse_off =
+        own.actual.left_share() > 0.9 && victims.actual.late_share() < LATE_SHARE_IN_QUEUE;
+    let lost_share_min = if fills_backend { 0.2 } else { 0.5 };
+    let is_starving = victims.actual.lost_share() > lost_share_min && is_heavy;
+    is_delayed && (is_starving || fills_backend && is_worse_off && victims.loses_clients())
 }

@@ -1,9 +1,8 @@
 //! For how long the clients of a group have been late or lost. Times are in seconds.
 
-use super::counts::{CHANCE, RECENT, merge_quiet};
-use super::flows::{CountedFlows, by_url};
+use super::counts::{CHANCE, Demand, RECENT, merge_quiet};
+use super::flows::{CountedFlowId, CountedFlows, by_url};
 use super::others::HarmLevel;
-use super::suspects::is_surging_client;
 
 #[derive(Default)]
 pub(super) struct Trouble {
@@ -39,18 +38,19 @@ impl Trouble {
         self.losing_for = self.losing_for.min(seconds);
     }
 
+    /// The flows for which `shows_harm` holds are also judged without the rest of their URL class.
     /// Losses do not count while a cap `is_lifting`, because that cap may cause them.
     pub(super) fn review(
         &mut self,
         seconds: f32,
         flows: &CountedFlows,
+        shows_harm: impl Fn(CountedFlowId, Demand) -> bool,
         harm: HarmLevel,
         is_lifting: bool,
     ) {
         let flows = flows.iter().map(|(id, flow)| (id, flow.recent));
         let mut urls = merge_quiet(by_url(flows.clone()).into_values());
-        // The many requests of a surging client would hide the delay of the others.
-        let steady = flows.filter(|(id, recent)| !is_surging_client(*id, *recent));
+        let steady = flows.filter(|(id, recent)| shows_harm(*id, *recent));
         urls.extend(merge_quiet(by_url(steady).into_values()));
         self.is_present = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
         let is_late = urls

@@ -113,6 +113,11 @@ impl UrlTimes {
         self.without_client = client_and_time;
     }
 
+    pub(super) fn is_set_apart(&self, client: Option<u16>) -> bool {
+        self.without_client
+            .is_some_and(|(heavy, _)| client == Some(heavy))
+    }
+
     pub(super) fn is_cache_hit(&self, client: Option<u16>, took: f32) -> bool {
         self.usual_for(client)
             .is_some_and(|usual| took < usual / 2.0)
@@ -178,6 +183,11 @@ impl UrlTimes {
     /// Reports whether so many responses in a row were prompt that the `current` counts are stale.
     pub(super) fn has_recovered(&self, current: RequestCounts) -> bool {
         self.prompt_run >= RECOVERY_MIN && self.prompt_run * current.late_share() > CHANCE + 1.0
+    }
+
+    /// Records that it shares the queue, even if its requests have waited only in weir.
+    pub(super) fn note_victim(&mut self) {
+        self.base_time = self.base_time.or(self.usual);
     }
 
     pub(super) fn base_time(&self) -> Option<f32> {
