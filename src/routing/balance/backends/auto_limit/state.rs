@@ -184,7 +184,11 @@ impl LimitState {
             && group.history().silence(self.now.as_micros() as u64) >= DRAIN_MAX;
         let must_drain = evidence.has_grown || is_silent;
         // The other backends may not cope with a test, which is only worth it if many are lost.
-        let may_test = scope.is_none() && self.now >= self.next_test && detector.loses_many();
+        // A flood with a cap loses its clients for good, so its tests would never end.
+        let may_test = scope.is_none()
+            && self.now >= self.next_test
+            && detector.loses_many()
+            && !group.queue().waiting.has_flood_caps();
         let (phase, backend) = match &mut self.active {
             Some(active) if active.phase() != LimitPhase::Testing => {
                 if must_drain {
