@@ -269,7 +269,7 @@ fn others(
     late.map(|(_, own)| *own).chain(healthy).sum()
 }
 
-/// Reports whether so many `victims` are lost that an isolation is worth its cost.
+/// Reports whether the losses of the `victims` justify the cost of an isolation.
 fn is_severe(victims: Demand, limit: &LimitHistory) -> bool {
     let lost_share = victims.actual.lost_share();
     let has_queue = victims.actual.late_share() > LATE_SHARE_IN_QUEUE;

@@ -90,7 +90,7 @@ impl CapReview {
         self.recent.actual.present() + self.waiting < CHANCE
     }
 
-    /// Reports whether more of its requests would serve nobody. They take longer than its clients
+    /// Reports whether more of its requests would be wasted. They take longer than its clients
     /// wait, or pile up, perhaps at a backend that the others avoid for now.
     pub(super) fn is_wasted(self) -> bool {
         let actual = self.recent.actual;

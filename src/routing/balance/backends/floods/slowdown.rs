@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use super::cap::REQUEST_TIME_MAX;
 use super::caps::FloodCaps;
 use super::counts::{CURRENT, Demand, POLL_TIME, RECENT};
 use super::flows::{CountedFlow, CountedFlows, UrlId};
 use super::others::{HarmLevel, OtherClients};
 use super::url_times::UrlTimes;
-use crate::backends::attempt::AbandonedWork;
 
 /// After this time with losses, a cap needs proof that its source has changed.
 const LOSING_MAX: f32 = 5.0 * RECENT;
@@ -72,10 +72,7 @@ pub(super) fn have_floods_left(flows: &CountedFlows, caps: &FloodCaps) -> bool {
     // With a hash, a backlog at one backend delays its flood more than the others.
     let [time, others_time] =
         floods_and_others(|flow| flow.recent).map(|own| own.actual.sent_time());
-    let is_behind = time
-        > AbandonedWork::HELD_MAX
-            .as_secs_f32()
-            .max(1.25 * others_time);
+    let is_behind = time > REQUEST_TIME_MAX.max(1.25 * others_time);
     let [floods, others] = floods_and_others(|flow| flow.current);
     // A cap leaves its source the usual requests.
     let usual = floods.usual.busy.min(floods.usual.arrived * POLL_TIME);

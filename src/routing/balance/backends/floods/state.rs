@@ -466,7 +466,10 @@ impl FloodState {
             let can_wait = may_isolate
                 && self.limit.has_seen_queue()
                 && self.trouble.losing_for() < 3.0 * RECENT;
-            let Some(flood) = flood.filter(|_| !self.isolation.is_active() && !can_wait) else {
+            if self.isolation.is_active() || can_wait {
+                return;
+            }
+            let Some(flood) = flood else {
                 return;
             };
             self.trouble.shorten_losses(RECENT);

@@ -57,7 +57,7 @@ pub(super) struct Suspect {
     usual_requests: f32,
 }
 
-/// What is known about the group, apart from its requests.
+/// The state of the group, apart from its requests.
 #[derive(Clone, Copy)]
 pub(super) struct GroupTrouble {
     /// The recent backend time of the known floods.
@@ -100,26 +100,24 @@ pub(super) fn find(flows: &[(CountedFlowId, Demand)], group: GroupTrouble) -> Op
 /// Returns the client that has two thirds of the backend time of a `source`. One that also uses
 /// other URL classes may be a proxy, and does not count.
 fn main_client(source: FloodSource, flows: &[(CountedFlowId, Demand)]) -> Option<FloodSource> {
-    let flows_of = |source| flows.iter().filter(move |(id, _)| id.is_from(source));
-    let total = |source| flows_of(source).map(|(_, own)| *own).sum::<Demand>().actual;
-    let (id, Demand { actual, .. }) = flows_of(source)
+    let (id, Demand { actual, .. }) = flows
+        .iter()
+        .filter(|(id, _)| id.is_from(source))
         .max_by(|(_, one), (_, other)| one.actual.busy.total_cmp(&other.actual.busy))?;
     let client = FloodSource::Client(id.client?);
-    let has_most =
-        1.5 * actual.busy > total(source).busy && actual.arrived > 0.9 * total(client).arrived;
+    let has_most = 1.5 * actual.busy > total(source, flows).actual.busy
+        && actual.arrived > 0.9 * total(client, flows).actual.arrived;
     (has_most && is_significant(client, *actual)).then_some(client)
+}
+
+fn total(source: FloodSource, flows: &[(CountedFlowId, Demand)]) -> Demand {
+    let own = flows.iter().filter(|(id, _)| id.is_from(source));
+    own.map(|(_, demand)| *demand).sum()
 }
 
 /// Returns the new clients that account for most requests of a URL class.
 pub(super) fn flooding_clients(flows: &[(CountedFlowId, Demand)], url: UrlId) -> Vec<FloodSource> {
-    let total = |source| -> Demand {
-        flows
-            .iter()
-            .filter(|(id, _)| id.is_from(source))
-            .map(|(_, demand)| *demand)
-            .sum()
-    };
-    let class = total(FloodSource::Url(url));
+    let class = total(FloodSource::Url(url), flows);
     let mut clients = Vec::new();
     let mut requests = 0.0;
     for &(id, demand) in flows.iter().filter(|(id, _)| id.url == url) {
@@ -127,7 +125,7 @@ pub(super) fn flooding_clients(flows: &[(CountedFlowId, Demand)], url: UrlId) ->
         if let Some(client) = id.client.map(FloodSource::Client)
             && is_surging_client(id, demand)
             && demand.actual.arrived > SHARE_MIN * class.actual.arrived
-            && FAR_MORE * total(client).usual.arrived <= class.usual.arrived
+            && FAR_MORE * total(client, flows).usual.arrived <= class.usual.arrived
         {
             clients.push(client);
             requests += demand.actual.arrived;
