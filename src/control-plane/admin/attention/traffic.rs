@@ -127,16 +127,18 @@ fn describe(incident: &Incident) -> String {
     )
 }
 
-/// Returns the name of the client that floods, among those of a bucket.
+/// Returns the name of the client that floods, among those of a bucket. A patient flood has no
+/// errors, so it is told by its requests.
 fn flooding_client(clients: &SketchSummary, bucket: ClientBucket) -> String {
-    let flooding = clients
+    let requests: Vec<_> = clients
         .keys()
-        .filter_map(|(key, sums)| Some((client_of_key(key)?, sums.errors)))
+        .filter_map(|(key, sums)| Some((client_of_key(key)?, sums.requests)))
         .filter(|(client, _)| ClientBucket::from(*client) == bucket)
-        .max_by_key(|(_, errors)| *errors);
-    match flooding {
-        Some((client, 1..)) => client_name(client),
-        _ => "one client".to_owned(),
+        .collect();
+    let total: u64 = requests.iter().map(|(_, count)| count).sum();
+    match requests.into_iter().find(|(_, count)| 2 * count > total) {
+        Some((client, _)) => client_name(client),
+        None => "one client".to_owned(),
     }
 }
 
@@ -235,5 +237,30 @@ fn limited_clients(list: &mut AttentionList, table: &Table, limited: &SketchSumm
             .advise(format!("weir ctl rate-limit show {}", quoted(&client)))
             .about(AttentionSubject::Client(client))
             .rank(count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weir_state::RequestSums;
+    use weir_telemetry::top::{Sketch, client_key};
+
+    use super::*;
+
+    #[test]
+    fn patient_flood_is_not_put_down_to_a_client_with_an_error() {
+        let flood = IpAddr::from([10, 0, 0, 1]);
+        let mut others = (0..=u8::MAX).map(|last| IpAddr::from([10, 0, 1, last]));
+        let other = others.find(|other| ClientBucket::from(*other) == flood.into());
+        let mut clients = Sketch::new(1);
+        for (client, requests, errors) in [(flood, 300, 0), (other.unwrap(), 3, 1)] {
+            let sums = RequestSums {
+                requests,
+                errors,
+                ..RequestSums::default()
+            };
+            clients.count(&client_key(client), sums);
+        }
+        assert_eq!(flooding_client(clients.summary(), flood.into()), "10.0.0.1");
     }
 }
