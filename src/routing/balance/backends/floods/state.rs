@@ -47,6 +47,8 @@ const CAP_SHARE_MIN: f32 = 1.0 / 8.0;
 pub(super) struct FloodState {
     flows: CountedFlows,
     urls: BTreeMap<UrlId, UrlTimes>,
+    /// The usual times from the previous process, until their classes have a request.
+    handed_times: BTreeMap<UrlId, u32>,
     caps: FloodCaps,
     isolation: Isolation,
     limit: LimitHistory,
@@ -85,6 +87,9 @@ pub(super) struct ObservedRequest {
 pub struct HandedFloods {
     flows: Vec<DemandReport>,
     caps: Vec<HandedCap>,
+    /// The usual time of each URL class in milliseconds.
+    #[serde(default)]
+    times: Vec<(UrlId, u32)>,
 }
 
 impl FloodState {
@@ -184,15 +189,21 @@ impl FloodState {
     }
 
     pub(super) fn hand_over(&self) -> HandedFloods {
+        let times = self.urls.iter();
+        let times = times.filter_map(|(url, times)| Some((*url, times.hand_over()?)));
         HandedFloods {
             flows: self.flows.hand_over(),
+            times: times.collect(),
             caps: self.caps.hand_over(),
         }
     }
 
     pub(super) fn take_over(&mut self, handed: &HandedFloods) {
         self.flows.take_over(&handed.flows);
+        self.handed_times = handed.times.iter().copied().collect();
         self.calm_total = USUAL_MEMORY;
+        // Otherwise those times would follow the new history at once.
+        self.age = self.age.max(USUAL_MEMORY);
         self.caps.take_over(&handed.caps);
         if self.caps.has_unconfirmed() {
             self.isolation.resume();
@@ -209,10 +220,11 @@ impl FloodState {
             // Other URLs may have had the class before.
             self.urls.retain(|_, times| times.class() != known.class);
         }
-        self.urls
-            .entry(id.url)
-            .or_insert(UrlTimes::new(known))
-            .update(known);
+        let times = self.urls.entry(id.url).or_insert(UrlTimes::new(known));
+        times.update(known);
+        if let Some(millis) = self.handed_times.remove(&id.url) {
+            times.take_over(millis);
+        }
         let handle = self.flows.open(id);
         let flow = self.flows.flow_mut(handle);
         flow.new.arrived += weight as f32;

@@ -20,6 +20,7 @@ struct SteadyRequests {
     took: u64,
     is_served: bool,
     /// What the history of the group has.
+    usual_time: u64,
     usual_rate: Option<f32>,
 }
 
@@ -29,6 +30,7 @@ const PAGES: SteadyRequests = SteadyRequests {
     upload: 0,
     took: 1,
     is_served: true,
+    usual_time: 1,
     usual_rate: None,
 };
 const LOST_PAGES: SteadyRequests = SteadyRequests {
@@ -45,7 +47,7 @@ impl SteadyRequests {
     fn known(self) -> KnownClass {
         KnownClass {
             class: u64::from(self.url).into(),
-            usual: Some(Duration::from_micros(TICK_MICROS)),
+            usual: Some(Duration::from_micros(self.usual_time * TICK_MICROS)),
             is_prompt: true,
             is_mostly_left: false,
             rate: self.usual_rate,
@@ -189,6 +191,25 @@ fn cap_stays_as_it_is_while_no_requests_arrive() {
     }
     let sizes: Vec<_> = node.state.caps().map(|(_, cap)| cap.size()).collect();
     assert!(matches!(sizes[..], [size] if size < 2.0), "{sizes:?}");
+}
+
+/// Its history had only the slow responses, so no request counted as late or lost.
+#[test]
+fn next_process_isolates_a_flood_that_began_just_before_it() {
+    let lost = [0, 1].map(|url| SteadyRequests { url, ..LOST_PAGES });
+    let mut node = ObservingNode::default();
+    node.run(60, &[0, 1].map(|url| SteadyRequests { url, ..PAGES }));
+    node.run(6, &lost);
+    let mut next = ObservingNode::default();
+    next.state.take_over(&node.state.hand_over());
+    next.run(
+        13,
+        &lost.map(|stream| SteadyRequests {
+            usual_time: stream.took,
+            ..stream
+        }),
+    );
+    assert_eq!(next.capped().len(), 2);
 }
 
 #[test]

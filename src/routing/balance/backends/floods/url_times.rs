@@ -99,6 +99,15 @@ impl UrlTimes {
         self.usual = self.usual.or(known.usual.map(|usual| usual.as_secs_f32()));
     }
 
+    /// Returns the usual time in milliseconds, because the next process has no history.
+    pub(super) fn hand_over(&self) -> Option<u32> {
+        self.usual.map(|usual| (usual * 1e3).round() as u32)
+    }
+
+    pub(super) fn take_over(&mut self, millis: u32) {
+        self.usual = Some(millis as f32 / 1e3);
+    }
+
     pub(super) fn class(&self) -> UrlClass {
         self.known.class
     }
