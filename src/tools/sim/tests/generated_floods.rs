@@ -682,3 +682,23 @@ fn quiet_nodes_use_all_backends_again_after_a_backlog() {
     });
     assert!(counts.iter().all(|count| *count > 50), "{counts:?}");
 }
+
+/// They were blamed for the harm of the flood, so their cap needed five minutes to grow.
+#[test]
+#[ignore = "takes a while"]
+fn long_polls_that_begin_during_a_flood_are_served_after_it() {
+    let scenario = load(&format!(
+        "warmup = '210s'\nduration = '60s'\n{}\n\
+         backends = [{{ count = 3, capacity = 4, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 30, patience = '3s', kind = [\n\
+         {{ name = 'polls', url = 7, rate = 3, poll = '40s', patience = '25s', at = '80s' }},\n\
+         {{ name = 'flood', url = 5, proxied = true, rate = 60, at = '70s', lasts = '60s', \
+         {} }}] }}\n\
+         group.requests_max = 'auto'",
+        work(0.1, 0.3),
+        work(0.25, 0.3),
+    ));
+    // Three in eight polls last longer than their clients wait.
+    let served = run(&scenario, &weir(&scenario, "adaptive"), 2).kinds[1].availability();
+    assert!(served > 0.5, "{served}");
+}

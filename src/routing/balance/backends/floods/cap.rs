@@ -28,6 +28,9 @@ const INCREASE: f32 = 0.8;
 const NEAR: Range<f32> = 0.4..1.3;
 const CAUTION: f32 = 12.0;
 
+/// At this multiple of that size, the harm must have had another cause, such as a second flood.
+const REFUTED: f32 = 2.5;
+
 /// The longest round of a cap that is shrinking or has not helped, and of any other.
 const SHORT_ROUND: f32 = 5.0;
 pub(super) const ROUND_MAX: f32 = 30.0;
@@ -450,7 +453,10 @@ impl FloodCap {
                 cautious
             }
             // Its requests are still costly, so the backends have no more room than before.
-            CapHistory::HarmfulAt(size) if review.cost() > FLOOD_FACTOR && self.extra > size => {
+            CapHistory::HarmfulAt(size)
+                if review.cost() > FLOOD_FACTOR
+                    && (1.0..REFUTED).contains(&(self.extra / size)) =>
+            {
                 cautious
             }
             CapHistory::InVain if review.cost() > FLOOD_FACTOR => cautious,

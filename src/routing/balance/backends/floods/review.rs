@@ -96,7 +96,9 @@ impl CapReview {
         let actual = self.recent.actual;
         let patience = self.waiting * RECENT / actual.left;
         let time = self.request_time();
-        let piles_up = time > REQUEST_TIME_MAX.max(FLOOD_FACTOR * self.usual_time());
+        // A new source may consist of long polls, whose clients leave only because of its cap.
+        let piles_up = self.recent.is_established()
+            && time > REQUEST_TIME_MAX.max(FLOOD_FACTOR * self.usual_time());
         // The honest users of a URL may be more patient than its flood.
         let is_served = actual.arrived - actual.left > 0.1 * actual.ended;
         let is_too_slow = time > patience && !is_served && (self.is_client || self.is_long_poll());
