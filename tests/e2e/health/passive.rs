@@ -11,6 +11,11 @@ fn ejections(proxy: &Proxy) -> f64 {
     metrics.count("weir_backend_ejections_total", &[])
 }
 
+/// A worker ejects a backend at once, but the control plane counts that a moment later.
+fn wait_for_one_ejection(proxy: &Proxy) {
+    eventually("one ejection is counted", || ejections(proxy) == 1.0);
+}
+
 /// Returns the most probes that a backend can have got since `began`.
 fn probes_max(began: Instant) -> usize {
     began.elapsed().as_secs() as usize
@@ -52,7 +57,7 @@ fn backend_that_dies_under_load_fails_no_get() {
     let began = Instant::now();
     let (responses, bad) = under_load(&proxy, CLIENTS, || {
         dying.drop_by_reset();
-        eventually("the dead backend is ejected", || ejections(&proxy) == 1.0);
+        wait_for_one_ejection(&proxy);
         std::thread::sleep(Duration::from_millis(200));
     });
     assert!(bad.is_empty(), "{bad:?} of {responses}");
@@ -76,7 +81,7 @@ fn backend_that_responds_with_500_is_ejected_if_others_succeed() {
     let errors = (0..60).filter(|_| client.get("/").status() == 500).count();
     assert_eq!(errors, 10);
     assert!(broken.request_count() <= 10 + probes_max(began));
-    assert_eq!(ejections(&proxy), 1.0);
+    wait_for_one_ejection(&proxy);
 }
 
 #[test]
@@ -174,7 +179,7 @@ fn backend_with_truncated_or_malformed_responses_is_ejected() {
             (5..=12 + probes_max(began)).contains(&failures),
             "{failures}: {text}"
         );
-        assert_eq!(ejections(&proxy), 1.0);
+        wait_for_one_ejection(&proxy);
         let metrics = proxy.metrics();
         let cause = [("cause", "consecutive_broken_responses")];
         assert_eq!(metrics.count("weir_backend_ejections_total", &cause), 1.0);
@@ -251,7 +256,7 @@ fn sticky_client_leaves_a_backend_that_does_not_respond() {
     broken.store(home, Relaxed);
     let other = (1 - home).to_string();
     (0..20).for_each(|_| assert_eq!(client.get("/").text(), other));
-    assert_eq!(ejections(&proxy), 1.0);
+    wait_for_one_ejection(&proxy);
     let asked = servers[home].request_count();
     (0..20).for_each(|_| assert_eq!(client.get("/").text(), other));
     assert!(servers[home].request_count() <= asked + probes_max(began));
