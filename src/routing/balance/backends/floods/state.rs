@@ -60,12 +60,16 @@ pub(super) struct FloodState {
     arrived_micros: u64,
     /// Until when the backends may still work on abandoned requests of a flood.
     backlog_end_micros: u64,
-    /// For how long it has observed the group.
-    age: f32,
-    /// The time for which it has seen the group without trouble.
-    calm_total: f32,
+    observed: ObservedTime,
     trouble: Trouble,
     slowdown: SlowdownSearch,
+}
+
+/// For how long flood control has observed a group, and for how long without trouble.
+#[derive(Default)]
+struct ObservedTime {
+    total: f32,
+    calm: f32,
 }
 
 /// A request that is being counted.
@@ -201,9 +205,11 @@ impl FloodState {
     pub(super) fn take_over(&mut self, handed: &HandedFloods) {
         self.flows.take_over(&handed.flows);
         self.handed_times = handed.times.iter().copied().collect();
-        self.calm_total = USUAL_MEMORY;
-        // Otherwise those times would follow the new history at once.
-        self.age = self.age.max(USUAL_MEMORY);
+        // Just after a start, those times would follow the new history at once.
+        self.observed = ObservedTime {
+            total: USUAL_MEMORY,
+            calm: USUAL_MEMORY,
+        };
         self.caps.take_over(&handed.caps);
         if self.caps.has_unconfirmed() {
             self.isolation.resume();
@@ -366,7 +372,7 @@ impl FloodState {
     }
 
     fn review(&mut self, seconds: f32) {
-        self.age += seconds;
+        self.observed.total += seconds;
         let is_usual = self.is_usual();
         let has_seen_calm = self.has_seen_calm();
         let capped = self.caps.capped_clients();
@@ -374,8 +380,7 @@ impl FloodState {
             self.urls.get(&url)?.usual_bound(has_seen_calm)
         });
         if self.flows.is_idle() {
-            self.age = 0.0;
-            self.calm_total = 0.0;
+            self.observed = ObservedTime::default();
         }
         self.trouble.review(
             seconds,
@@ -385,7 +390,7 @@ impl FloodState {
             self.caps.is_lifting(),
         );
         if self.trouble.late_for() == 0.0 && !self.caps.has_floods() && !self.flows.has_outage() {
-            self.calm_total += seconds;
+            self.observed.calm += seconds;
         }
         if self.is_troubled() && !self.urls.is_empty() {
             if !has_seen_calm && self.flows.has_outage() {
@@ -411,7 +416,7 @@ impl FloodState {
         for (url, times) in &mut self.urls {
             let recent = others.recent.get(url).copied().unwrap_or_default();
             times.set_apart(self.flows.slow_client(*url));
-            times.review(recent, seconds, is_usual, self.age);
+            times.review(recent, seconds, is_usual, self.observed.total);
         }
     }
 
@@ -425,7 +430,8 @@ impl FloodState {
         // Those under the adaptive limit come from a queue.
         let (late_for, losing_for) = (self.trouble.late_for(), self.trouble.losing_for());
         let is_new = !self.has_seen_calm();
-        let has_lasted = (late_for > USUAL_MEMORY || is_new && late_for > 0.4 * self.age)
+        let has_lasted = (late_for > USUAL_MEMORY
+            || is_new && late_for > 0.4 * self.observed.total)
             && !self.limit.has_proved_queue();
         // An isolation may have yet to begin, and needs the times from before the incident.
         let is_undecided =
@@ -706,7 +712,7 @@ impl FloodState {
 
     /// If not, it may have begun in the middle of an incident. Some groups are never calm.
     fn has_seen_calm(&self) -> bool {
-        self.calm_total >= 2.0 * RECENT || self.age > 4.0 * USUAL_MEMORY
+        self.observed.calm >= 2.0 * RECENT || self.observed.total > 4.0 * USUAL_MEMORY
     }
 
     fn has_backlog(&self) -> bool {
