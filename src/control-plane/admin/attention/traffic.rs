@@ -127,8 +127,8 @@ fn describe(incident: &Incident) -> String {
     )
 }
 
-/// Returns the name of the client that floods, among those of a bucket. A patient flood has no
-/// errors, so it is told by its requests.
+/// Returns the name of the client that has sent most of the requests of a bucket. Errors would not
+/// identify it, because a flood that waits for its responses has none.
 fn flooding_client(clients: &SketchSummary, bucket: ClientBucket) -> String {
     let requests: Vec<_> = clients
         .keys()

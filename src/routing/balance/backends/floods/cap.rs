@@ -28,7 +28,7 @@ const INCREASE: f32 = 0.8;
 const NEAR: Range<f32> = 0.4..1.3;
 const CAUTION: f32 = 12.0;
 
-/// At this multiple of that size, the harm must have had another cause, such as a second flood.
+/// At this multiple of the harmful size, the harm is attributed to another cause.
 const REFUTED: f32 = 2.5;
 
 /// The longest round of a cap that is shrinking or has not helped, and of any other.

@@ -8,8 +8,8 @@
 //! The backends drain only if all nodes take part, so the node that begins invites the others.
 //! None gives up while another still waits for the drain, and a victim of one is cleared on all.
 //!
-//! Rejected: clearing nobody, and letting every cap follow the delay of the pages until it outgrows
-//! its source. That needed a fifth less code, and left fewer caps behind. But 12 of 3,300 quiet
+//! Rejected: releasing no source, and adjusting every cap to the delay of the pages until it limits
+//! nothing. That needed a fifth less code, and left fewer caps behind. But 12 of 3,300 quiet
 //! floods broke the guarantee instead of 2, and slow pages recovered later from a hang.
 //!
 //! | rule | without it, in single simulated floods |

@@ -205,7 +205,7 @@ impl FloodState {
     pub(super) fn take_over(&mut self, handed: &HandedFloods) {
         self.flows.take_over(&handed.flows);
         self.handed_times = handed.times.iter().copied().collect();
-        // Just after a start, those times would follow the new history at once.
+        // Otherwise this would count as a fresh start, and the new history would replace them.
         self.observed = ObservedTime {
             total: USUAL_MEMORY,
             calm: USUAL_MEMORY,
