@@ -412,7 +412,9 @@ impl ActiveLimit {
         // A far quicker response may be a cache hit.
         let is_cured = usual
             .is_none_or(|usual| (usual / 4..=late_after(usual) + patience / 8).contains(&took))
-            && (self.is_resumed() || longest > 2 * took.max(patience));
+            && (self.is_resumed() || longest > 2 * took.max(patience))
+            // On a node that has joined late, the usual time may already include a slowdown.
+            && self.quick_time(request.class).is_none_or(|time| took < time);
         if is_cured && (self.others.is_some() || self.room(request.backend, now) == 0) {
             self.proof.helped = now;
         }
@@ -497,11 +499,11 @@ impl ActiveLimit {
     }
 
     /// Reports whether a response would acknowledge the requests in a window long before they end.
+    /// Otherwise long polls could take every turn of a drain, although they cannot end it.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
         let expected = self.times[class.index()].expected();
         let both = self.windows.get(&backend).zip(expected);
-        self.is_proved()
-            && both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
+        both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
     }
 
     fn has_response(&self) -> bool {

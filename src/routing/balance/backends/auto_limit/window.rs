@@ -75,7 +75,7 @@ impl Window {
     }
 
     pub(super) fn has_only_slower_than(&self, time: Duration) -> bool {
-        self.is_drained && self.unacknowledged.iter().all(|one| one.expected > time)
+        self.unacknowledged.iter().all(|one| one.expected > time)
     }
 
     pub(super) fn is_drained(&self) -> bool {

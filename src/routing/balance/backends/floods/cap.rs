@@ -228,6 +228,11 @@ impl FloodCap {
             || self.probations.has_failed()
     }
 
+    /// Reports whether its source has shown no change. A page can fail its probation by bad luck.
+    pub(super) fn is_doubtful(&self) -> bool {
+        self.kind == FloodKind::Dominant && !self.conduct.has_changed()
+    }
+
     pub(super) fn has_done_harm(&self) -> bool {
         matches!(self.history, CapHistory::HarmfulAt(_))
     }
@@ -430,7 +435,9 @@ impl FloodCap {
     fn increase(&mut self, review: CapReview, round: f32) {
         // Nothing would show the harm.
         let is_blind = review.is_idle || !review.pages.are_seen && review.standing.has_lesser_rival;
-        if self.since_wait >= round || is_blind || review.is_wasted() {
+        // Patient clients would count as harmed only once the queue is very long.
+        let is_full = review.pages.show_long_queue() && !review.is_long_poll();
+        if self.since_wait >= round || is_blind || is_full || review.is_wasted() {
             return;
         }
         let is_delayed = review.pages.show_queue();
@@ -441,6 +448,9 @@ impl FloodCap {
             self.kind == FloodKind::Changed || is_slower(review.recent) || review.may_poll();
         let is_wary =
             is_suspect && (self.since_decrease < 2.0 * IN_USE || !review.pages.are_calm());
+        // Polls that have turned into work may take less time than they did.
+        let is_costly =
+            review.cost() > FLOOD_FACTOR || review.may_poll() && self.conduct.stays_changed(review);
         let time = match self.history {
             _ if self.is_spared(review) && self.since_wait > CURRENT => return,
             _ if self.is_spared(review) => review.pages.lag.max(SHORT_ROUND),
@@ -454,8 +464,7 @@ impl FloodCap {
             }
             // Its requests are still costly, so the backends have no more room than before.
             CapHistory::HarmfulAt(size)
-                if review.cost() > FLOOD_FACTOR
-                    && (1.0..REFUTED).contains(&(self.extra / size)) =>
+                if is_costly && (1.0..REFUTED).contains(&(self.extra / size)) =>
             {
                 cautious
             }

@@ -49,6 +49,12 @@ impl FloodCaps {
         self.floods().filter(|source| self.0[source].is_isolated())
     }
 
+    /// Returns the URL classes whose caps have no proof, so that an isolation must judge them anew.
+    pub(super) fn doubtful_urls(&self) -> impl Iterator<Item = FloodSource> {
+        let urls = self.floods().filter(|source| source.client().is_none());
+        urls.filter(|source| self.0[source].is_doubtful())
+    }
+
     pub(super) fn capped_clients(&self) -> Vec<u16> {
         self.floods().filter_map(FloodSource::client).collect()
     }

@@ -55,13 +55,13 @@ impl Conduct {
         let is_served =
             self.waited < WAITING_SHARE_MAX * RECENT && actual.ended > 0.9 * actual.arrived;
         let is_least = standing.is_least && !review.pages.are_seen && !stands_out;
-        let change = change_factor(review);
-        let has_changed = change > CHANGED_FACTOR || review.is_impatient();
+        let has_changed = differs(review);
         let may_be_victim =
             actual.ended > 1.0 && !stands_out && !(has_changed && review.pages.are_seen);
         // A long queue explains nearly any time.
         let is_prompt = actual.sent_time() < USUAL_FACTOR * review.usual_time() + TIME_NOISE;
-        let is_usual = !has_changed && change < USUAL_FACTOR && (is_harmless || is_prompt);
+        let is_usual =
+            !has_changed && change_factor(review) < USUAL_FACTOR && (is_harmless || is_prompt);
         let is_small = standing.has_rival && actual.arrived / RECENT * actual.sent_time() < 1.0;
         for (time, holds) in [
             (&mut self.served, is_harmless && is_served),
@@ -103,9 +103,19 @@ impl Conduct {
         self.changed > RECENT
     }
 
+    /// Reports whether it has clearly changed, and still differs as much in this `review`.
+    pub(super) fn stays_changed(self, review: CapReview) -> bool {
+        self.has_changed() && differs(review)
+    }
+
     pub(super) fn may_be_victim(self) -> bool {
         self.usual > 0.0
     }
+}
+
+/// Reports whether the requests or the clients of a source clearly differ from its usual ones.
+fn differs(review: CapReview) -> bool {
+    change_factor(review) > CHANGED_FACTOR || review.is_impatient()
 }
 
 /// Reports whether neither a queue nor chance could have changed the time of a source.

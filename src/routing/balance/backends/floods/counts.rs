@@ -17,6 +17,10 @@ pub(super) const CURRENT: f32 = 1.5;
 pub(super) const POLL_TIME: f32 = 0.5;
 pub(super) const LONG_POLL_TIME: f32 = 3.0;
 
+/// The most that pages usually take. It is generous, because the start of an incident may have
+/// added to their time.
+const PAGE_TIME_MAX: f32 = 1.5 * LONG_POLL_TIME;
+
 /// This many late or lost requests may be chance.
 pub(super) const CHANCE: f32 = 2.0;
 
@@ -77,15 +81,19 @@ impl RequestCounts {
         self.responses > 0.8
     }
 
-    /// Reports whether these usual requests are quick enough to be pages. The bound is generous,
-    /// because the start of an incident may have added to their time.
+    /// Reports whether these usual requests are quick enough to be pages.
     pub(super) fn may_be_page(self) -> bool {
-        self.arrived > 1.0 && self.mean_time() < 1.5 * LONG_POLL_TIME
+        self.arrived > 1.0 && self.mean_time() < PAGE_TIME_MAX
     }
 
     /// Reports whether these usual requests are neither long polls, nor files or cache hits.
     pub(super) fn are_pages(self) -> bool {
         self.may_be_page() && self.need_worker()
+    }
+
+    /// The same, however few they are.
+    pub(super) fn take_time_of_pages(self) -> bool {
+        self.need_worker() && self.mean_time() < PAGE_TIME_MAX
     }
 
     fn need_worker(self) -> bool {

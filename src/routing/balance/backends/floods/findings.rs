@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::counts::{CHANCE, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
+use super::counts::{CHANCE, CURRENT, Demand, LONG_POLL_TIME, POLL_TIME, RECENT, RequestCounts};
 use super::flows::FloodSource;
 use super::suspects::{FAR_MORE, FLOOD_FACTOR, is_slower};
 use super::url_times::{SAME_SLOWDOWN, STEADY};
@@ -15,6 +15,9 @@ const DOUBT: f32 = 3.0;
 
 /// A page that was never late counts as a victim once it loses this share of its clients.
 const STARVED_SHARE: f32 = 0.3;
+
+/// A backlog is draining while the requests in flight keep falling to this share.
+const DRAINED_SHARE: f32 = 0.7;
 
 /// A longer delay counts as this, or a few requests that hang could prolong an isolation at will.
 pub(super) const DELAY_MAX: f32 = 75.0;
@@ -32,8 +35,10 @@ pub(super) struct IsolatedSource {
 #[derive(Default)]
 pub(super) struct Findings {
     sources: BTreeMap<FloodSource, SourceFinding>,
-    /// The response time of all sources when it last fell, and the time since.
+    /// The response time of all sources and their requests in flight, when each last fell, and the
+    /// time since either did.
     least_time: Option<f32>,
+    least_load: Option<f32>,
     steady_for: f32,
     /// The time since any late source was first quick again.
     quick_for: Option<f32>,
@@ -159,6 +164,13 @@ impl Findings {
             self.least_time = Some(time);
             self.steady_for = 0.0;
         }
+        // The responses from a backlog do not become quicker until it has gone.
+        let work = isolated.iter().filter(|own| own.is_work());
+        let load = work.map(|own| own.current.actual.busy).sum::<f32>() / CURRENT;
+        if load + CHANCE < DRAINED_SHARE * *self.least_load.get_or_insert(load) {
+            self.least_load = Some(load);
+            self.steady_for = self.steady_for.min(0.0);
+        }
     }
 
     /// Reports whether the responses have stopped becoming quicker. Only a request that was sent
@@ -226,10 +238,7 @@ impl Findings {
         let is_slowdown = is_slower(likeliest.recent)
             && likeliest.recent.delay() < RECENT
             && delays.all(|delay| SAME_SLOWDOWN.contains(&(delay / likeliest.recent.delay())))
-            && !self
-                .sources
-                .values()
-                .any(|finding| finding.was_quick && finding.late_time.is_some());
+            && self.quick_for.is_none();
         ((self.has_helped() && !is_slowdown || is_cured) && busy.count() > 1)
             .then_some(likeliest.source)
     }

@@ -195,6 +195,11 @@ impl CountedFlows {
         self.local_arrivals < 0.001
     }
 
+    /// Reports whether the usual counts cover so much time that they include long polls.
+    pub(super) fn knows_usual(&self) -> bool {
+        self.usual_seconds > 2.0 * PERIOD
+    }
+
     /// Reports whether most clients of the whole group are being lost.
     pub(super) fn has_outage(&self) -> bool {
         let all: Demand = self.flows.values().map(|flow| flow.current).sum();
@@ -424,6 +429,12 @@ impl CountedFlows {
         let totals = by_url(self.iter().map(|(id, flow)| (id, flow.recent)));
         let is_outage = self.has_outage();
         for (url, total) in totals {
+            // Requests that end during trouble are not counted, which would unsettle their class.
+            let flows = self.flows.iter_mut();
+            for (_, flow) in flows.filter(|(id, _)| id.url == url && total.is_established()) {
+                let last = &mut flow.pending[1];
+                last.ended = last.ended.max(last.arrived);
+            }
             let flows = self.flows.iter_mut().filter(|(id, _)| id.url == url);
             // Slow pages may share their class with far more quick requests.
             let has_slow_part = total.actual.lost < CHANCE && total.actual.late_share() < 0.6;

@@ -18,6 +18,10 @@
 //! | it begins beside the backlog of a known flood | lost pages prolong the outage by 25 s |
 //! | a starved page is a victim | it fails, and the flood returns for 25 s |
 //! | slow sources wait while quicker ones are late | the flood is cleared; 350 s of outage |
+//! | it goes on while the requests in flight fall | it fails in the drain; 80 s of outage |
+//! | a page that was quick once rules out a slowdown | one slow response makes it fail; 105 s |
+//! | a failure waits for the other nodes | some nodes release the flood; 35 s |
+//! | unproved caps of URLs are judged again | a page that failed its probation gets nothing; 35 s |
 //! | a culprit is not cleared afterwards | its older requests cause an outage of 70 s |
 
 use std::collections::BTreeMap;
@@ -60,8 +64,8 @@ pub(super) struct Isolation {
     inviting_for: f32,
     /// For how much longer the invitation of another node counts.
     invited_for: f32,
-    /// True if this node has seen enough to end it.
-    is_over: bool,
+    /// For how long this node has seen enough to end it.
+    over_for: Option<f32>,
     /// The victims that this node has found, and for how much longer it reports each.
     victims: BTreeMap<FloodSource, f32>,
 }
@@ -97,7 +101,7 @@ impl Isolation {
 
     /// Reports whether the other nodes must not give up yet.
     pub(super) fn is_draining(&self) -> bool {
-        self.is_active() && !self.is_over
+        self.is_active() && self.over_for.is_none()
     }
 
     pub(super) fn has_just_cleared(&self, source: FloodSource) -> bool {
@@ -115,6 +119,7 @@ impl Isolation {
     pub(super) fn advance(&mut self, seconds: f32, is_alert: bool) {
         self.lasted += seconds;
         self.findings.advance(seconds);
+        self.over_for = self.over_for.map(|time| time + seconds);
         self.inviting_for -= seconds;
         self.invited_for -= seconds;
         self.victims.retain(|_, left| {
@@ -201,7 +206,8 @@ impl Isolation {
         if may_have_backlog && are_mostly_unanswered(recent.actual) {
             self.findings.postpone();
         }
-        self.is_over = has_lasted && self.findings.is_steady();
+        let is_over = has_lasted && self.findings.is_steady();
+        self.over_for = is_over.then_some(self.over_for.unwrap_or(0.0));
         // A faulty node must not keep it up for good.
         let is_awaited = peers.are_draining() && self.lasted < 2.0 * DELAY_MAX;
         let mut cleared = Vec::new();
@@ -220,8 +226,12 @@ impl Isolation {
         }
         if self.is_active() && (!cleared.is_empty() || isolated.is_empty()) {
             self.enter(IsolationPhase::Off);
-        } else if self.is_active() && self.is_over && !is_awaited {
+        } else if self.is_active() && is_over && !is_awaited {
             let Some(victim) = self.findings.conclude(isolated) else {
+                // Another node may be about to report a victim.
+                if peers.are_alert() && self.over_for < Some(INVITATION) {
+                    return Some(cleared);
+                }
                 self.enter(IsolationPhase::Failed(recent.actual.mean_time()));
                 return None;
             };
@@ -245,7 +255,7 @@ impl Isolation {
     }
 
     fn enter(&mut self, phase: IsolationPhase) {
-        self.is_over = false;
+        self.over_for = None;
         self.phase = phase;
         self.lasted = 0.0;
     }
@@ -291,7 +301,6 @@ fn find_sources(
 ) -> BTreeMap<FloodSource, Demand> {
     let mut urls = by_url(flows.iter().copied());
     urls.retain(|_, url| is_chosen(*url));
-    let all: Demand = urls.values().copied().sum();
     let flows = flows.iter().filter(|(id, _)| urls.contains_key(&id.url));
     let mut clients = BTreeMap::<u16, Demand>::new();
     for (id, demand) in flows.clone() {
@@ -299,7 +308,7 @@ fn find_sources(
             *clients.entry(client).or_default() += *demand;
         }
     }
-    let is_busy = |own: &Demand| {
+    let is_busy = |own: &Demand, all: Demand| {
         let has_many = own.usual.arrived > SHARE_MIN * all.usual.arrived
             && own.actual.busy > SHARE_MIN * all.actual.busy;
         // A few costly requests may hide among the pages of their class.
@@ -309,7 +318,8 @@ fn find_sources(
     let mut sources = BTreeMap::<FloodSource, Demand>::new();
     for (id, demand) in flows {
         let is_own = |client: &u16| {
-            is_busy(demand) && demand.usual.arrived > 0.8 * clients[client].usual.arrived
+            is_busy(demand, urls[&id.url])
+                && demand.usual.arrived > 0.8 * clients[client].usual.arrived
         };
         let client = id.client.filter(is_own);
         let source = client.map_or(FloodSource::Url(id.url), FloodSource::Client);

@@ -151,6 +151,10 @@ impl PageTimes {
         self.slowness > QUEUE_SLOWNESS
     }
 
+    pub(super) fn show_long_queue(self) -> bool {
+        self.slowness > FLOOD_FACTOR
+    }
+
     /// Returns how long requests with this `usual` time would take beside them. A shared CPU
     /// multiplies all times alike, and a queue adds the same time to them.
     pub(super) fn explained_times(self, usual: f32) -> Range<f32> {
@@ -160,7 +164,7 @@ impl PageTimes {
 
     /// Reports whether they are prompt enough for later harm to show that a cap was too large.
     pub(super) fn are_well(self) -> bool {
-        self.are_seen && self.slowness < FLOOD_FACTOR
+        self.are_seen && !self.show_long_queue()
     }
 
     pub(super) fn are_calm(self) -> bool {

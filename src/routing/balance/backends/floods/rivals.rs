@@ -10,7 +10,7 @@ use super::flows::{CountedFlows, FloodSource, by_url};
 use super::suspects::FLOOD_FACTOR;
 use super::url_times::SAME_SLOWDOWN;
 
-/// Long polls are spared in favour of a harmful source if they take this many times as long.
+/// A source is slower than another if its requests take this many times as long.
 const SLOWER_FACTOR: f32 = 1.3;
 
 /// The sources whose requests have lately waited for a cap.
@@ -39,19 +39,20 @@ pub(super) struct Standing {
     /// True if one of its rivals does instead.
     pub(super) has_lesser_rival: bool,
     /// True if it could be polls that have turned into work, and no rival outweighs it. The
-    /// smallest page is exempt, because only a page without a cap can show harm.
+    /// smallest page is exempt unless it is costlier, because only a page without a cap can show
+    /// harm.
     pub(super) needs_probation: bool,
 }
 
 impl CappedSource {
-    /// Reports whether it would need far more of the backends than these `recent` requests. A queue
-    /// delays both, so its own must also take about as long.
+    /// Reports whether it would need far more of the backends than these `recent` requests, or is
+    /// costlier. A queue delays both, so its own must also take about as long.
     fn outweighs(&self, recent: Demand) -> bool {
         let Demand { actual, usual } = self.recent;
         let ratio = actual.mean_time() / recent.actual.mean_time();
-        usual.may_be_page()
-            && ratio > SAME_SLOWDOWN.start
-            && ratio * actual.arrived > FLOOD_FACTOR * recent.actual.arrived
+        let is_larger = ratio > SAME_SLOWDOWN.start
+            && ratio * actual.arrived > FLOOD_FACTOR * recent.actual.arrived;
+        usual.may_be_page() && (is_larger || is_costlier(self.recent, recent))
     }
 }
 
@@ -91,6 +92,10 @@ impl Rivals {
         };
         // The usual time of a client is bounded by that of its URL class, which hides its polls.
         let may_poll = usual.mean_time() >= POLL_TIME || source.client().is_some();
+        let is_suspect = cap.is_culprit()
+            || rivals
+                .clone()
+                .any(|rival| is_costlier(recent, rival.recent));
         Standing {
             is_spared: usual.mean_time() >= LONG_POLL_TIME
                 && recent.actual.mean_time() < SAME_SLOWDOWN.end * usual.mean_time()
@@ -102,10 +107,19 @@ impl Rivals {
             is_least: self.least == Some(source),
             has_lesser_rival: self.least.is_some_and(|least| least != source),
             needs_probation: may_poll
-                && (self.smallest_page != Some(source) || cap.is_culprit())
+                && (self.smallest_page != Some(source) || is_suspect)
                 && !rivals.clone().any(|rival| rival.outweighs(recent)),
         }
     }
+}
+
+/// Reports whether the requests of `one` source take longer than those of the `other`, have slowed
+/// down far more, and would need more of the backends.
+fn is_costlier(one: Demand, other: Demand) -> bool {
+    let ratio = one.actual.sent_time() / other.actual.sent_time();
+    ratio > SLOWER_FACTOR
+        && ratio * other.usual.mean_time() > FLOOD_FACTOR * one.usual.mean_time()
+        && ratio * one.actual.arrived > other.actual.arrived
 }
 
 /// A queue adds the same time to all requests, which favours a source with few of them. So their

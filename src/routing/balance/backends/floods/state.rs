@@ -572,7 +572,12 @@ impl FloodState {
     }
 
     fn isolate(&mut self, flows: &[(CountedFlowId, Demand)], has_backlog: bool) {
-        for source in self.isolation.select(flows, has_backlog, &self.limit) {
+        let was_active = self.isolation.is_active();
+        let mut sources = self.isolation.select(flows, has_backlog, &self.limit);
+        if !was_active && self.isolation.is_active() {
+            sources.extend(self.caps.doubtful_urls());
+        }
+        for source in sources {
             let least = CAP_MIN * self.flows.local_share();
             self.flows.discard_pending();
             self.caps
@@ -614,8 +619,9 @@ impl FloodState {
 
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
     fn look_for_slowdown(&mut self, seconds: f32) {
-        let is_settled =
-            !self.isolation.is_active() && !self.caps.is_lifting() && !self.has_backlog();
+        // A drain loses clients by itself.
+        let is_draining = self.isolation.is_active() || self.limit.drained_for() > 0.0;
+        let is_settled = !is_draining && !self.caps.is_lifting() && !self.has_backlog();
         if self.held_back() == 0
             || !is_settled
             || !slowdown::have_floods_left(&self.flows, &self.caps)

@@ -1,8 +1,19 @@
 //! For how long the clients of a group have been late or lost. Times are in seconds.
+//!
+//! Nothing becomes usual while they are late. Slow pages count too: without that, a surge on a
+//! quiet site could become usual before any client was lost, and then went on for minutes.
 
 use super::counts::{CHANCE, Demand, RECENT, merge_quiet};
 use super::flows::{CountedFlowId, CountedFlows, by_url};
 use super::others::HarmLevel;
+use super::suspects::FAR_MORE;
+use super::url_times::SAME_SLOWDOWN;
+
+/// Pages are slow if they take half as long again and the first time more, once their recent delays
+/// beyond that add up to the second. Without the first, a deploy that slows quick pages a little
+/// would keep its new URLs from becoming usual.
+const DELAY_MIN: f32 = 0.5;
+const SLOW_TIME_MIN: f32 = 1.0;
 
 #[derive(Default)]
 pub(super) struct Trouble {
@@ -48,14 +59,15 @@ impl Trouble {
         harm: HarmLevel,
         is_lifting: bool,
     ) {
+        let knows_usual = flows.knows_usual();
         let flows = flows.iter().map(|(id, flow)| (id, flow.recent));
+        let has_slow_pages = knows_usual && are_pages_slow(by_url(flows.clone()).into_values());
         let mut urls = merge_quiet(by_url(flows.clone()).into_values());
         let steady = flows.filter(|(id, recent)| shows_harm(*id, *recent));
         urls.extend(merge_quiet(by_url(steady).into_values()));
-        self.is_present = urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
-        let is_late = urls
-            .iter()
-            .any(|url| url.has_settled() && url.is_troubled(CHANCE));
+        self.is_present = has_slow_pages || urls.iter().any(|url| url.is_troubled(CHANCE / 2.0));
+        let mut settled = urls.iter().filter(|url| url.has_settled());
+        let is_late = has_slow_pages || settled.any(|url| url.is_troubled(CHANCE));
         self.late_for = if is_late {
             self.late_for + seconds
         } else {
@@ -73,4 +85,19 @@ impl Trouble {
         self.harmed_for = count(self.harmed_for, harm > HarmLevel::None, 1.0);
         self.losing_for = count(self.losing_for, is_losing, 4.0);
     }
+}
+
+/// Reports whether the pages among these URL classes take clearly longer than usual. A quiet site
+/// or node has too few late requests to count before a flood has become usual.
+fn are_pages_slow(urls: impl Iterator<Item = Demand>) -> bool {
+    let pages = urls.filter(|url| {
+        // A surge would speak for all pages.
+        let is_steady = url.actual.arrived < FAR_MORE * url.usual.arrived + CHANCE;
+        url.has_settled() && url.usual.take_time_of_pages() && is_steady
+    });
+    let excess = pages.map(|Demand { actual, usual }| {
+        let bound = SAME_SLOWDOWN.end * usual.mean_time() + DELAY_MIN;
+        actual.arrived.max(actual.ended) * (actual.mean_time() - bound)
+    });
+    excess.sum::<f32>() > SLOW_TIME_MIN
 }
