@@ -499,7 +499,7 @@ impl ActiveLimit {
     }
 
     /// Reports whether a response would acknowledge the requests in a window long before they end.
-    /// Otherwise long polls could take every turn of a drain, although they cannot end it.
+    /// Such a request needs no free slot, or long polls could take every slot during a drain.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
         let expected = self.times[class.index()].expected();
         let both = self.windows.get(&backend).zip(expected);

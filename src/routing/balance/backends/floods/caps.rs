@@ -49,7 +49,7 @@ impl FloodCaps {
         self.floods().filter(|source| self.0[source].is_isolated())
     }
 
-    /// Returns the URL classes whose caps have no proof, so that an isolation must judge them anew.
+    /// Returns the URL classes that have a cap without clear evidence. An isolation retests them.
     pub(super) fn doubtful_urls(&self) -> impl Iterator<Item = FloodSource> {
         let urls = self.floods().filter(|source| source.client().is_none());
         urls.filter(|source| self.0[source].is_doubtful())

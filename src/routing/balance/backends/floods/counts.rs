@@ -17,8 +17,8 @@ pub(super) const CURRENT: f32 = 1.5;
 pub(super) const POLL_TIME: f32 = 0.5;
 pub(super) const LONG_POLL_TIME: f32 = 3.0;
 
-/// The most that pages usually take. It is generous, because the start of an incident may have
-/// added to their time.
+/// The longest usual time of a page. It is generous, because the start of an incident may have
+/// added to that time.
 const PAGE_TIME_MAX: f32 = 1.5 * LONG_POLL_TIME;
 
 /// This many late or lost requests may be chance.
@@ -91,7 +91,7 @@ impl RequestCounts {
         self.may_be_page() && self.need_worker()
     }
 
-    /// The same, however few they are.
+    /// Like [`are_pages`](Self::are_pages), but for any number of requests.
     pub(super) fn take_time_of_pages(self) -> bool {
         self.need_worker() && self.mean_time() < PAGE_TIME_MAX
     }

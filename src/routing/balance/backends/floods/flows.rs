@@ -195,7 +195,7 @@ impl CountedFlows {
         self.local_arrivals < 0.001
     }
 
-    /// Reports whether the usual counts cover so much time that they include long polls.
+    /// Reports whether the usual counts cover enough time to include long polls.
     pub(super) fn knows_usual(&self) -> bool {
         self.usual_seconds > 2.0 * PERIOD
     }

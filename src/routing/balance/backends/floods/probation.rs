@@ -14,7 +14,8 @@ const SLOWNESS_MAX: f32 = 1.6;
 const USUAL_TIME_MIN: f32 = 0.25;
 
 /// It ends after this time, and fails if clients are still lost. The adaptive limit can keep its
-/// responses quick, although it fills the backends. So this must stay below the guarantee.
+/// responses quick, although it fills the backends.
+/// It must be shorter than the 20 seconds for which a flood may crowd out other clients.
 const DURATION_MAX: f32 = 2.0 * RECENT;
 
 /// The probations of one source.

@@ -1,7 +1,7 @@
 //! For how long the clients of a group have been late or lost. Times are in seconds.
 //!
 //! Nothing becomes usual while they are late. Slow pages count too: without that, a surge on a
-//! quiet site could become usual before any client was lost, and then went on for minutes.
+//! quiet site could become usual before any client was lost, and then go on for minutes.
 
 use super::counts::{CHANCE, Demand, RECENT, merge_quiet};
 use super::flows::{CountedFlowId, CountedFlows, by_url};
@@ -9,10 +9,11 @@ use super::others::HarmLevel;
 use super::suspects::FAR_MORE;
 use super::url_times::SAME_SLOWDOWN;
 
-/// Pages are slow if they take half as long again and the first time more, once their recent delays
-/// beyond that add up to the second. Without the first, a deploy that slows quick pages a little
-/// would keep its new URLs from becoming usual.
+/// A page is slow if it takes 1.5 times its usual time, plus this margin. Without the margin, a
+/// deploy that slows quick pages a little would keep its new URLs from becoming usual.
 const DELAY_MIN: f32 = 0.5;
+
+/// Slow pages count as trouble once their recent time beyond that bound adds up to this.
 const SLOW_TIME_MIN: f32 = 1.0;
 
 #[derive(Default)]
