@@ -798,7 +798,7 @@ impl Placement {
     pub(crate) fn wait_reason(&self) -> WaitReason {
         self.group().map_or(WaitReason::Backlog, |group| {
             let awaited = self.attempts.awaited_backend(group, &self.affinity);
-            wait_reason::find(group, self.attempts.profile(), awaited)
+            wait_reason::find(group, self.attempts.profile(), self.claim(), awaited)
         })
     }
 

@@ -8,6 +8,7 @@ use weir_base::id::BackendSlot;
 
 use super::judgement::RequestProfile;
 use super::limit::{LimitCounter, Limited};
+use super::queue::claim::Claim;
 use crate::table::{Backend, Group};
 
 /// The unused part of a limit.
@@ -23,12 +24,16 @@ struct FreeSlots {
 pub fn find(
     group: &Group,
     profile: Option<RequestProfile>,
+    claim: Option<Claim>,
     awaited: Option<BackendSlot>,
 ) -> WaitReason {
     if group.standing().awaits_checks() {
         return WaitReason::FirstChecks;
     }
-    if group.throttles(profile) || group.queue().waiting.has_flood_caps() {
+    if claim.is_some_and(|claim| group.queue().waiting.has_flood_cap(&claim)) {
+        return WaitReason::FloodCap;
+    }
+    if group.throttles(profile) {
         return WaitReason::AdaptiveLimit;
     }
     let at_backends = match awaited {

@@ -210,17 +210,18 @@ impl FloodControl {
     }
 
     fn publish_caps(&self, state: &FloodState) {
-        let had_caps = self.queue.has_flood_caps();
-        self.queue.set_flood_caps(state.slots());
-        match (self.name.get(), had_caps, self.queue.has_flood_caps()) {
-            (Some(name), false, true) => tracing::warn!(
-                "group {name} holds back a client or URL that may be a flood; to turn that off, \
+        let changes = self.queue.set_flood_caps(state.slots());
+        let Some(group) = self.name.get() else {
+            return;
+        };
+        for source in changes.begun {
+            tracing::warn!(
+                "group {group} holds back {source}, which may be a flood; to turn that off, \
                  remove requests_max = \"auto\""
-            ),
-            (Some(name), true, false) => {
-                tracing::info!("group {name} no longer holds back a flood")
-            }
-            _ => {}
+            );
+        }
+        for source in changes.ended {
+            tracing::info!("group {group} no longer holds back {source}");
         }
     }
 

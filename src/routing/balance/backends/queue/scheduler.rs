@@ -28,7 +28,7 @@ use weir_config::{Priority, QueueOrder};
 use super::caps::{Caps, Scarcity};
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
-use super::flood_slots::FloodSlots;
+use super::flood_slots::{FloodChanges, FloodSlots};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
 
@@ -439,8 +439,13 @@ impl<H> QueueScheduler<H> {
         self.caps.review(&self.loads, waiting, scarcity, now_micros);
     }
 
-    pub(crate) fn set_flood_caps(&mut self, caps: BTreeMap<KeyIndex, u32>) {
-        self.flood_slots.set(caps);
+    pub(crate) fn set_flood_caps(&mut self, caps: BTreeMap<KeyIndex, u32>) -> FloodChanges {
+        self.flood_slots.set(caps)
+    }
+
+    pub(crate) fn has_flood_cap(&self, claim: &Claim) -> bool {
+        let mut keys = [claim.key(), claim.url()].into_iter();
+        keys.any(|key| self.flood_slots.get(key).is_some())
     }
 
     pub(crate) fn flood_name(&self, key: KeyIndex) -> Option<String> {

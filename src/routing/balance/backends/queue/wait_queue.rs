@@ -30,6 +30,7 @@ use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::limit::LimitReached;
 use crate::backends::queue::caps::Scarcity;
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
+use crate::backends::queue::flood_slots::FloodChanges;
 use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
 use crate::backends::queue::scheduler::{QueueEntry, QueueScheduler};
@@ -156,13 +157,20 @@ impl WaitQueue {
     }
 
     /// Sets the most requests that each flood may have in flight.
-    pub(crate) fn set_flood_caps(&self, caps: BTreeMap<KeyIndex, u32>) {
+    pub(crate) fn set_flood_caps(&self, caps: BTreeMap<KeyIndex, u32>) -> FloodChanges {
+        let mut changes = FloodChanges::default();
         if self.has_flood_caps() || !caps.is_empty() {
             self.change(|scheduler| {
                 self.0.has_flood_caps.store(!caps.is_empty(), Relaxed);
-                scheduler.set_flood_caps(caps);
+                changes = scheduler.set_flood_caps(caps);
             });
         }
+        changes
+    }
+
+    /// Returns whether flood control has a cap for this client or URL class.
+    pub(crate) fn has_flood_cap(&self, claim: &Claim) -> bool {
+        self.has_flood_caps() && self.lock().has_flood_cap(claim)
     }
 
     /// Returns the name of a flood, once one of its requests has waited.
