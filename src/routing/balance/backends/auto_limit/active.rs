@@ -500,10 +500,17 @@ impl ActiveLimit {
 
     /// Reports whether a response would acknowledge the requests in a window long before they end.
     /// Such a request needs no free slot, or long polls could take every slot during a drain.
+    /// Before the proof, it also passes slower requests that could not show the queue.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
         let expected = self.times[class.index()].expected();
         let both = self.windows.get(&backend).zip(expected);
-        both.is_some_and(|(window, time)| window.has_only_slower_than(FAR_SLOWER * time))
+        both.is_some_and(|(window, time)| {
+            let mut slow = FAR_SLOWER * time;
+            if !self.is_proved() {
+                slow = (self.evidence.delay / 2).clamp(slow / 2, slow);
+            }
+            window.has_only_slower_than(slow)
+        })
     }
 
     fn has_response(&self) -> bool {

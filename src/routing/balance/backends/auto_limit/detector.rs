@@ -200,6 +200,10 @@ impl Detector {
         self.lost_share > LOST_SHARE_MIN
     }
 
+    pub(super) fn loses_most(&self) -> bool {
+        self.lost_share > 2.0 * LOST_SHARE_MIN
+    }
+
     /// Returns the best evidence of a queue. Only a class that was reliable can show a sudden
     /// delay, because long polls look the same.
     pub(super) fn evidence(&self) -> Option<Evidence> {

@@ -13,7 +13,7 @@ use super::active::{ActiveLimit, Conclusion, DRAIN_MAX};
 use super::detector::{Detector, Evidence};
 use super::peers::{LimitReport, PeerLimits};
 use crate::backends::judgement::{ClassSet, LATE_MIN};
-use crate::table::Group;
+use crate::table::{Backend, Group};
 
 /// The time between two tests.
 const TEST_PAUSE: Duration = Duration::from_secs(5);
@@ -174,6 +174,18 @@ impl LimitState {
             return;
         };
         let own = detector.evidence();
+        // A flood without a cap moves on from an ejected backend, and the next shows no rise yet.
+        let may_spread = scope.is_some() && !group.queue().waiting.has_flood_caps();
+        if may_spread && let Some(active) = &mut self.active {
+            let has_shed_backlog = |backend: &Backend| {
+                backend.standing.is_ejected() && active.has_backlog(backend.slot, self.now)
+            };
+            if own.is_some() && detector.loses_most()
+                || sample.is_late() && group.backends().iter().any(has_shed_backlog)
+            {
+                active.cover(scope);
+            }
+        }
         let report = self.peers.latest(self.now);
         let confirmed = || detector.confirm(report?, sample.class);
         let Some(evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {

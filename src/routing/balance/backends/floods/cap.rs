@@ -43,6 +43,10 @@ const DOMINANT_TIME_MAX: f32 = 1.0;
 /// However long such a source is stopped, it keeps this share of those slots.
 const TRUST_MIN: f32 = 0.4;
 
+/// Once the backends have drained, the pauses of an isolated source pass this many times as
+/// quickly. It needs responses to be cleared, and a slow page would otherwise take 20 seconds.
+const DRAINED_PACE: f32 = 9.0;
+
 /// The cap of a cleared source grows by this share in a second.
 const LIFT_RATE: f32 = 0.1;
 
@@ -64,6 +68,8 @@ pub(super) struct FloodCap {
     has_grown: bool,
     /// The backend time by which the flood has exceeded a fractional cap.
     debt: f32,
+    /// How quickly that debt is paid off, as a multiple of the cap.
+    pace: f32,
     since_wait: f32,
     since_decrease: f32,
     /// The mean of its current requests in flight through this node.
@@ -112,6 +118,7 @@ impl FloodCap {
             history: CapHistory::Untried,
             has_grown: false,
             debt: 0.0,
+            pace: 1.0,
             since_wait: 0.0,
             since_decrease: 0.0,
             load: extra,
@@ -200,7 +207,8 @@ impl FloodCap {
         } else {
             (ROUND_MAX * self.size()).clamp(1.0, REQUEST_TIME_MAX)
         };
-        self.debt = (self.debt + (used - self.size()) * seconds).clamp(0.0, debt_max);
+        let paid = self.pace * self.size();
+        self.debt = (self.debt + (used - paid) * seconds).clamp(0.0, debt_max);
     }
 
     /// Lets it grow quickly from this size, because holding the flood back has not helped.
@@ -256,6 +264,12 @@ impl FloodCap {
     /// It does not grow unless it `may_grow`.
     pub(super) fn review(&mut self, review: CapReview, may_grow: bool) {
         self.probations.advance(review.seconds);
+        let is_undecided = self.is_isolated() && !self.is_culprit();
+        self.pace = if is_undecided && review.has_drained {
+            DRAINED_PACE
+        } else {
+            1.0
+        };
         if self.is_lifting() {
             return self.lift(review);
         }
@@ -288,7 +302,7 @@ impl FloodCap {
         }
         self.floor = review.usual_load() * self.usual_share(review);
         let request_time = review.request_time().min(REQUEST_TIME_MAX);
-        self.pace(review, request_time, was_stopped);
+        self.pause(review, request_time, was_stopped);
         // The effect of a change shows after about this time.
         let round = 1.5 * request_time.max(review.gap() / 2.0) + 1.0;
         let has_just_stopped = self.state == CapState::Stopped && !was_stopped;
@@ -309,7 +323,7 @@ impl FloodCap {
 
     /// Sets the pause before the next request of a fractional cap. Its length is random, or all
     /// nodes would resume at the same moment.
-    fn pace(&mut self, review: CapReview, request_time: f32, was_stopped: bool) {
+    fn pause(&mut self, review: CapReview, request_time: f32, was_stopped: bool) {
         // In a long queue, one request from each node would be many times the cap of all together.
         let is_exceeded = self.is_enforced()
             && review.share < 0.9
@@ -347,7 +361,12 @@ impl FloodCap {
         // Lifting begins with a slot on each node, which its older, costly requests would fill.
         let has_many_nodes = review.share < 0.25 && review.usual_load() < 1.0;
         let may_lift = !(review.is_long_poll() || is_cured && has_many_nodes);
-        if is_witness || self.conduct.is_small() || (is_cured || is_victim) && may_lift {
+        let is_useless = self.is_in_use() && review.protects_nobody();
+        if is_useless
+            || is_witness
+            || self.conduct.is_small()
+            || (is_cured || is_victim) && may_lift
+        {
             self.clear();
         } else if is_cured {
             // Only its growth can show whether it is harmless again.
@@ -441,6 +460,12 @@ impl FloodCap {
             return;
         }
         let is_delayed = review.pages.show_queue();
+        // Long polls need many slots, and nothing but the isolation speaks against these.
+        let may_be_honest =
+            self.history == CapHistory::Untried && review.may_poll() && !self.is_culprit();
+        if may_be_honest && !is_delayed {
+            self.extra = self.extra.max(review.pages.usual_load * review.share / 2.0);
+        }
         let quick = review.pages.lag.max(round.min(SHORT_ROUND));
         let cautious = round * CAUTION;
         // If it behaves as usual, the harm may have had another cause. Polls do not show that.
@@ -470,6 +495,7 @@ impl FloodCap {
             }
             CapHistory::InVain if review.cost() > FLOOD_FACTOR => cautious,
             _ if is_delayed => cautious,
+            _ if review.pages.are_calm() && may_be_honest => quick / 2.0,
             _ if review.pages.are_calm() => quick,
             _ => cautious.min(3.0 * quick),
         };

@@ -19,7 +19,7 @@ pub(super) const LONG_POLL_TIME: f32 = 3.0;
 
 /// The longest usual time of a page. It is generous, because the start of an incident may have
 /// added to that time.
-const PAGE_TIME_MAX: f32 = 1.5 * LONG_POLL_TIME;
+pub(super) const PAGE_TIME_MAX: f32 = 1.5 * LONG_POLL_TIME;
 
 /// This many late or lost requests may be chance.
 pub(super) const CHANCE: f32 = 2.0;

@@ -66,10 +66,10 @@ impl IsolatedSource {
         (current.busy / current.ended).max(response_time(current))
     }
 
-    /// Returns how much of the backends it would need. A queue adds the same time to all requests,
-    /// which favours a source with few of them. So their time counts twice.
-    fn demand(&self) -> f32 {
-        self.recent.actual.arrived * self.time().powi(2)
+    /// Returns how much of the backends it would need if its requests took this `time`. A queue adds
+    /// the same time to all requests, which favours a source with few of them. So it counts twice.
+    fn demand(&self, time: f32) -> f32 {
+        self.recent.actual.arrived * time.powi(2)
     }
 
     fn usual_time(&self) -> f32 {
@@ -246,10 +246,12 @@ impl Findings {
     /// A short queue shows in the times of quick pages, but not in those of slow sources.
     fn look_for_queue(&mut self, isolated: &[IsolatedSource]) {
         for own in isolated {
+            // With one request in flight, `time` soars until each response.
+            let time = response_time(own.current.actual);
             let is_queued = |other: &IsolatedSource| {
                 !self.sources[&other.source].was_quick
-                    && other.time() < own.time()
-                    && other.demand() < FAR_MORE * own.demand()
+                    && other.time() < time
+                    && other.demand(other.time()) < FAR_MORE * own.demand(time)
             };
             if isolated.iter().any(is_queued) {
                 self.sources.entry(own.source).or_default().doubt = DOUBT;

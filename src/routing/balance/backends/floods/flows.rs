@@ -190,9 +190,10 @@ impl CountedFlows {
         (stands_out && others.is_established()).then_some((client?, time))
     }
 
-    /// Reports whether this node has had no requests for about a minute, or none at all.
+    /// Reports whether this node has had no requests for about two minutes, or none at all. A
+    /// minute can pass by chance on a quiet node, which would then learn a flood as usual.
     pub(super) fn is_idle(&self) -> bool {
-        self.local_arrivals < 0.001
+        self.local_arrivals < (-USUAL_MEMORY / RECENT).exp()
     }
 
     /// Reports whether the usual counts cover enough time to include long polls.

@@ -22,6 +22,8 @@
 //! | a page that was quick once rules out a slowdown | one slow response makes it fail; 105 s |
 //! | a failure waits for the other nodes | some nodes release the flood; 35 s |
 //! | unproved caps of URLs are judged again | a page that failed its probation gets nothing; 35 s |
+//! | it precedes the cap of an unchanged URL | pages get that cap, and nothing for 30 s |
+//! | pauses are short once the backends have drained | twice as many pages are lost after it |
 //! | a culprit is not cleared afterwards | its older requests cause an outage of 70 s |
 
 use std::collections::BTreeMap;
@@ -68,6 +70,16 @@ pub(super) struct Isolation {
     over_for: Option<f32>,
     /// The victims that this node has found, and for how much longer it reports each.
     victims: BTreeMap<FloodSource, f32>,
+}
+
+/// Why an isolation is being considered, which decides how many losses it needs.
+#[derive(Clone, Copy)]
+pub(super) enum IsolationReason {
+    /// A URL class would otherwise get a cap although it has not changed, and may be a victim.
+    Suspect,
+    /// Clients are lost, perhaps only to the backlog of a known flood.
+    Backlog,
+    Losses,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -137,7 +149,7 @@ impl Isolation {
     pub(super) fn select(
         &mut self,
         flows: &[(CountedFlowId, Demand)],
-        has_backlog: bool,
+        reason: IsolationReason,
         limit: &LimitHistory,
     ) -> Vec<FloodSource> {
         let late = find_sources(flows, |url| url.has_settled() && is_delayed(url));
@@ -157,13 +169,17 @@ impl Isolation {
                 self.findings.postpone();
             }
         } else {
-            let is_needed = if has_backlog {
-                let urls = by_url(flows.iter().copied()).into_values();
-                let pages: Demand = urls.filter(|url| url.usual.are_pages()).sum();
-                pages.loses_clients() && pages.actual.lost_share() > LOST_SHARE_IN_BACKLOG
-            } else {
-                let mut suspects = sources.keys();
-                suspects.any(|suspect| is_severe(others(*suspect, &late, flows), limit))
+            let is_needed = match reason {
+                IsolationReason::Suspect => true,
+                IsolationReason::Backlog => {
+                    let urls = by_url(flows.iter().copied()).into_values();
+                    let pages: Demand = urls.filter(|url| url.usual.are_pages()).sum();
+                    pages.loses_clients() && pages.actual.lost_share() > LOST_SHARE_IN_BACKLOG
+                }
+                IsolationReason::Losses => {
+                    let mut suspects = sources.keys();
+                    suspects.any(|suspect| is_severe(others(*suspect, &late, flows), limit))
+                }
             };
             let is_own = is_needed && self.is_due(delayed);
             if !is_own && !self.is_invited() {

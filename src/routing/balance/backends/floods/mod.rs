@@ -210,7 +210,8 @@ impl FloodControl {
     }
 
     fn publish_caps(&self, state: &FloodState) {
-        let changes = self.queue.set_flood_caps(state.slots());
+        let slots = state.slots(|key| self.queue.in_flight(key));
+        let changes = self.queue.set_flood_caps(slots);
         let Some(group) = self.name.get() else {
             return;
         };

@@ -35,6 +35,8 @@ pub(super) struct PageTimes {
     delay: f32,
     /// The time after which they show a change.
     pub(super) lag: f32,
+    /// Their usual requests in flight.
+    pub(super) usual_load: f32,
     /// False if all victims have caps too.
     pub(super) are_seen: bool,
 }
@@ -69,6 +71,11 @@ impl OtherClients {
             }
         }
         worst.max(HarmLevel::new(quiet.0, quiet.1))
+    }
+
+    pub(super) fn are_present(&self) -> bool {
+        let all: Demand = self.recent.values().copied().sum();
+        all.actual.arrived + all.usual.arrived > 0.5
     }
 
     pub(super) fn page_times(&self, urls: &BTreeMap<UrlId, UrlTimes>) -> PageTimes {
@@ -126,12 +133,13 @@ impl PageTimes {
         // The fewer the current requests are, the more the earlier ones count.
         let weight = (3.0 / rate).powi(2).min(1.0);
         let (mut time, mut usual_time, mut longest) = (0.01, 0.01, 0.0f32);
-        let mut requests = 0.01;
+        let (mut requests, mut usual_load) = (0.01, 0.0);
         for (recent, mut latest, base_time) in pages {
             latest += recent * weight;
             requests += latest.actual.arrived;
             time += latest.actual.arrived * latest.actual.mean_time();
             usual_time += latest.actual.arrived * base_time;
+            usual_load += recent.usual.busy / RECENT;
             longest = longest.max(recent.usual.mean_time());
         }
         PageTimes {
@@ -139,6 +147,7 @@ impl PageTimes {
             delay: (time - usual_time) / requests,
             // It takes about eight requests, and they must first become slower and then end.
             lag: 2.0 + 2.0 * longest + 8.0 / rate.max(0.1),
+            usual_load,
             are_seen: rate > 0.1,
         }
     }

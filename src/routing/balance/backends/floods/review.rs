@@ -19,6 +19,10 @@ pub(super) struct CapReview {
     pub(super) is_idle: bool,
     /// True if clients have long been lost, although the sources with caps have left the backends.
     pub(super) is_in_vain: bool,
+    /// True if the isolated sources have left the backends, and no other client is harmed.
+    pub(super) has_drained: bool,
+    /// True if the group has other traffic than that of the sources with caps.
+    pub(super) has_others: bool,
     /// Its requests through all nodes. The number of waiting ones is an estimate.
     pub(super) recent: Demand,
     pub(super) current: Demand,
@@ -83,6 +87,11 @@ impl CapReview {
     /// gets too few of them for any to wait.
     pub(super) fn is_held(self) -> bool {
         self.recent.actual.are_held()
+    }
+
+    /// Reports whether it is a URL class with all the traffic of its group.
+    pub(super) fn protects_nobody(self) -> bool {
+        !self.is_client && !self.is_idle && !self.has_others && self.standing.is_alone
     }
 
     /// Reports whether it has hardly any requests.

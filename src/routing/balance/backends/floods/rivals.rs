@@ -7,11 +7,8 @@ use super::cap::FloodCap;
 use super::caps::FloodCaps;
 use super::counts::{Demand, LONG_POLL_TIME, POLL_TIME};
 use super::flows::{CountedFlows, FloodSource, by_url};
-use super::suspects::FLOOD_FACTOR;
+use super::suspects::{FLOOD_FACTOR, SLOWER_FACTOR, has_slowed_more};
 use super::url_times::SAME_SLOWDOWN;
-
-/// A source is slower than another if its requests take this many times as long.
-const SLOWER_FACTOR: f32 = 1.3;
 
 /// The sources whose requests have lately waited for a cap.
 pub(super) struct Rivals {
@@ -30,6 +27,8 @@ struct CappedSource {
 
 #[derive(Clone, Copy)]
 pub(super) struct Standing {
+    /// True if no other source waits for a cap.
+    pub(super) is_alone: bool,
     /// True if a rival is a culprit, or usually has more requests in flight.
     pub(super) has_rival: bool,
     /// True if it consists of long polls, and a rival is more likely to do any harm.
@@ -97,6 +96,7 @@ impl Rivals {
                 .clone()
                 .any(|rival| is_costlier(recent, rival.recent));
         Standing {
+            is_alone: rivals.clone().next().is_none(),
             is_spared: usual.mean_time() >= LONG_POLL_TIME
                 && recent.actual.mean_time() < SAME_SLOWDOWN.end * usual.mean_time()
                 && !cap.is_culprit()
@@ -117,9 +117,7 @@ impl Rivals {
 /// down far more, and would need more of the backends.
 fn is_costlier(one: Demand, other: Demand) -> bool {
     let ratio = one.actual.sent_time() / other.actual.sent_time();
-    ratio > SLOWER_FACTOR
-        && ratio * other.usual.mean_time() > FLOOD_FACTOR * one.usual.mean_time()
-        && ratio * one.actual.arrived > other.actual.arrived
+    has_slowed_more(one, other, ratio) && ratio * one.actual.arrived > other.actual.arrived
 }
 
 /// A queue adds the same time to all requests, which favours a source with few of them. So their

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use weir_base::key_load::{DemandReport, FloodAlert, FloodVerdict};
 use weir_state::LimitPhase;
 
-use super::cap::FloodCap;
+use super::cap::{FloodCap, REQUEST_TIME_MAX};
 use super::caps::{CAPS_MAX, FloodCaps, HandedCap};
-use super::counts::{CURRENT, Demand, RECENT, merge_quiet};
+use super::counts::{CURRENT, Demand, PAGE_TIME_MAX, RECENT, merge_quiet};
 use super::findings::IsolatedSource;
 use super::flows::{
     CountedFlow, CountedFlowId, CountedFlows, FloodSource, FlowHandle, USUAL_MEMORY, UrlId, by_url,
 };
-use super::isolation::Isolation;
+use super::isolation::{Isolation, IsolationReason};
 use super::limit_history::LimitHistory;
 use super::others::{HarmLevel, OtherClients};
 use super::peers::PeerFloods;
@@ -23,11 +23,10 @@ use super::review::CapReview;
 use super::rivals::Rivals;
 use super::slowdown::{self, SlowdownSearch};
 use super::suspects::{
-    self, FLOOD_FACTOR, FloodKind, GroupTrouble, SHARE_MIN, Suspect, is_surging_client,
+    self, FLOOD_FACTOR, FloodKind, GroupTrouble, SHARE_MIN, Suspect, is_slower, is_surging_client,
 };
 use super::trouble::Trouble;
 use super::url_times::{KnownClass, UrlTimes};
-use crate::backends::attempt::AbandonedWork;
 use crate::backends::judgement::UrlClass;
 use crate::backends::queue::claim::KeyIndex;
 
@@ -42,6 +41,10 @@ const BACKLOG_MICROS: u64 = 120_000_000;
 /// The smallest cap of all nodes together: this many requests, or this share of the victims' load.
 const CAP_MIN: f32 = 0.25;
 const CAP_SHARE_MIN: f32 = 1.0 / 8.0;
+
+/// With fewer requests of isolated sources in flight, apart from long polls, the backends have
+/// drained.
+const DRAINED_LOAD: f32 = 3.0;
 
 #[derive(Default)]
 pub(super) struct FloodState {
@@ -79,11 +82,8 @@ pub(super) struct ObservedRequest {
     weight: u32,
     arrived_micros: u64,
     sent_micros: Option<u64>,
-    /// When its client has left, unless it has had a response since.
-    left_micros: Option<u64>,
+    has_left: bool,
     is_judged: bool,
-    /// True if it was sent during an isolation, and so is no part of the backlog before it.
-    is_probe: bool,
 }
 
 /// What the next process needs to continue: the usual traffic, and the caps in thousandths.
@@ -130,9 +130,10 @@ impl FloodState {
     }
 
     /// Returns how many requests each counter of the queue may have in flight at this moment.
-    pub(super) fn slots(&self) -> BTreeMap<KeyIndex, u32> {
+    /// `in_flight` returns the requests that it has.
+    pub(super) fn slots(&self, in_flight: impl Fn(KeyIndex) -> u32) -> BTreeMap<KeyIndex, u32> {
         let slots = self.caps.in_force().filter_map(|(source, cap)| {
-            let slots = cap.slots().saturating_add(self.exempt(source));
+            let slots = cap.slots().saturating_add(self.exempt(source, &in_flight));
             Some((counter(&self.urls, source)?, slots))
         });
         slots.collect()
@@ -241,9 +242,8 @@ impl FloodState {
             weight,
             arrived_micros: self.now_micros,
             sent_micros: None,
-            left_micros: None,
+            has_left: false,
             is_judged: false,
-            is_probe: false,
         }
     }
 
@@ -252,7 +252,6 @@ impl FloodState {
             return;
         }
         request.sent_micros = Some(self.now_micros);
-        request.is_probe = self.isolation.is_active();
         let elapsed = self.seconds_since(self.reviewed_micros);
         let flow = self.flows.flow_mut(request.flow);
         flow.waiting -= request.weight;
@@ -262,10 +261,10 @@ impl FloodState {
 
     /// Records that the client of a request gets no response. It is lost if it was nearly late.
     pub(super) fn abandon(&mut self, request: &mut ObservedRequest) {
-        if request.left_micros.is_some() || request.is_judged {
+        if request.has_left || request.is_judged {
             return;
         }
-        request.left_micros = Some(self.now_micros);
+        request.has_left = true;
         self.flows.flow_mut(request.flow).new.left += request.weight as f32;
         let late_after = self
             .urls
@@ -279,7 +278,6 @@ impl FloodState {
 
     /// Records the head of a response, for which the backend `took` this time.
     pub(super) fn respond(&mut self, request: &mut ObservedRequest, took: f32) {
-        request.left_micros = None;
         if let Some(times) = self.urls.get(&request.flow.id.url)
             && let Some(sent_micros) = request.sent_micros
             && !times.is_cache_hit(request.flow.id.client, took)
@@ -303,15 +301,6 @@ impl FloodState {
     /// Stops counting a request. This must be the last call for it.
     pub(super) fn end(&mut self, request: &mut ObservedRequest) {
         self.abandon(request);
-        let awaited = request
-            .left_micros
-            .map_or(0.0, |left| self.seconds_since(left));
-        if awaited + 1.0 > AbandonedWork::HELD_MAX.as_secs_f32()
-            && self.caps.is_capped(request.flow.id)
-            && !request.is_probe
-        {
-            self.backlog_end_micros = self.now_micros + BACKLOG_MICROS;
-        }
         let elapsed = self.seconds_since(self.reviewed_micros);
         let flow = self.flows.flow_mut(request.flow);
         if request.sent_micros.is_some() {
@@ -344,7 +333,7 @@ impl FloodState {
             let sent = counter(&self.urls, source).map_or(0, &in_flight);
             cap.advance(
                 seconds,
-                sent.saturating_sub(self.exempt(source)),
+                sent.saturating_sub(self.exempt(source, &in_flight)),
                 has_waiting,
             );
             self.caps.set(source, cap);
@@ -398,6 +387,7 @@ impl FloodState {
             }
             self.find_floods();
         }
+        self.look_for_backlog();
         self.peers.advance(seconds);
         if !self.urls.is_empty() {
             self.adopt_floods();
@@ -427,10 +417,10 @@ impl FloodState {
     /// Reports whether the current requests may become usual.
     fn is_usual(&self) -> bool {
         // Delays that no flood explains become usual in the end, and sooner just after a start.
-        // Those under the adaptive limit come from a queue.
+        // Those that keep growing, and those under the adaptive limit, come from a queue.
         let (late_for, losing_for) = (self.trouble.late_for(), self.trouble.losing_for());
         let is_new = !self.has_seen_calm();
-        let has_lasted = (late_for > USUAL_MEMORY
+        let has_lasted = (self.trouble.steady_for() > USUAL_MEMORY
             || is_new && late_for > 0.4 * self.observed.total)
             && !self.limit.has_proved_queue();
         // An isolation may have yet to begin, and needs the times from before the incident.
@@ -474,17 +464,21 @@ impl FloodState {
             let is_doubtful = flood.is_none_or(|flood| {
                 flood.kind == FloodKind::Dominant && matches!(flood.source, FloodSource::Url(_))
             });
-            let may_isolate = is_doubtful && self.has_seen_calm();
-            let is_needed =
-                may_isolate && self.trouble.losing_for() > RECENT && !self.caps.is_lifting();
+            let is_needed = is_doubtful
+                && self.has_seen_calm()
+                && self.trouble.losing_for() > RECENT
+                && !self.caps.is_lifting();
+            let reason = if is_needed && flood.is_some_and(|flood| !flood.is_deserted) {
+                IsolationReason::Suspect
+            } else if self.has_backlog() || is_explained && !has_lasted {
+                IsolationReason::Backlog
+            } else {
+                IsolationReason::Losses
+            };
             if self.isolation.is_active() || self.isolation.is_invited() || is_needed {
-                self.isolate(&flows, self.has_backlog() || is_explained && !has_lasted);
+                self.isolate(&flows, reason);
             }
-            // Under the adaptive limit, an isolation begins soon, unless there is a crowd.
-            let can_wait = may_isolate
-                && self.limit.has_seen_queue()
-                && self.trouble.losing_for() < 3.0 * RECENT;
-            if self.isolation.is_active() || can_wait {
+            if self.isolation.is_active() {
                 return;
             }
             let Some(flood) = flood else {
@@ -502,7 +496,7 @@ impl FloodState {
         let floods: Vec<_> = self.peers.floods().collect();
         let is_new = !self.has_seen_calm();
         // Without a condition, the nodes could keep each other's caps alive.
-        let is_harmed = !floods.is_empty() && self.loses_uncapped_clients();
+        let is_harmed = !floods.is_empty() && self.harms_uncapped_clients();
         for source in floods {
             let is_needed = is_harmed || is_new && self.caps.get(source).is_none();
             if !is_needed || self.caps.get(source).is_some_and(FloodCap::is_in_force) {
@@ -522,17 +516,19 @@ impl FloodState {
         }
     }
 
-    /// Reports whether clients are being lost that no node holds back.
-    fn loses_uncapped_clients(&self) -> bool {
+    /// Reports whether clients that no node holds back are being lost, or their requests pile up.
+    fn harms_uncapped_clients(&self) -> bool {
         let is_held = |source| self.caps.is_flood(source) || self.peers.hold_back(source);
         let uncapped = self
             .flows
             .iter()
             .filter(|(id, _)| !id.sources().any(is_held));
         let urls = merge_quiet(OtherClients::new(uncapped).recent.into_values());
-        self.trouble.losing_for() > CURRENT
-            && self.harm() == HarmLevel::Losses
-            && urls.into_iter().any(Demand::loses_clients)
+        let is_harmed = |url: Demand| {
+            url.is_established() && url.is_piling_up(RECENT) && is_slower(url)
+                || url.loses_clients() && self.harm() == HarmLevel::Losses
+        };
+        self.trouble.harmed_for() > CURRENT && urls.into_iter().any(is_harmed)
     }
 
     /// A flood resumes with what its current responses would need without a queue.
@@ -571,9 +567,9 @@ impl FloodState {
         }
     }
 
-    fn isolate(&mut self, flows: &[(CountedFlowId, Demand)], has_backlog: bool) {
+    fn isolate(&mut self, flows: &[(CountedFlowId, Demand)], reason: IsolationReason) {
         let was_active = self.isolation.is_active();
-        let mut sources = self.isolation.select(flows, has_backlog, &self.limit);
+        let mut sources = self.isolation.select(flows, reason, &self.limit);
         if !was_active && self.isolation.is_active() {
             sources.extend(self.caps.doubtful_urls());
         }
@@ -617,6 +613,19 @@ impl FloodState {
         }
     }
 
+    /// Notes that the floods have left requests that weir has stopped waiting for. The few requests
+    /// of an isolation are no backlog.
+    fn look_for_backlog(&mut self) {
+        let floods = self.flows.iter().filter(|(id, _)| self.caps.is_capped(*id));
+        let floods = floods.map(|(_, flow)| flow.current).sum::<Demand>().actual;
+        let are_unanswered = floods.ended > 0.8
+            && 2.0 * floods.responses < floods.ended
+            && floods.sent_time() + 1.0 > REQUEST_TIME_MAX;
+        if are_unanswered && !self.isolation.is_active() {
+            self.backlog_end_micros = self.now_micros + BACKLOG_MICROS;
+        }
+    }
+
     /// Relaxes the caps if the others stay harmed although the floods have left the backends.
     fn look_for_slowdown(&mut self, seconds: f32) {
         // A drain loses clients by itself.
@@ -652,6 +661,13 @@ impl FloodState {
         let rivals = Rivals::new(&self.caps, &self.flows);
         // If the caps of their rivals have not helped by then, long polls may be the cause too.
         let may_spare = self.trouble.harmed_for() < 1.5 * RECENT && !self.isolation.is_active();
+        let isolated = self.caps.isolated();
+        let isolated = isolated.map(|source| self.demand(source, |flow| flow.current));
+        let work: Demand = isolated
+            .filter(|own| own.usual.mean_time() < PAGE_TIME_MAX)
+            .sum();
+        let has_drained = work.actual.busy < DRAINED_LOAD * CURRENT
+            && (self.isolation.is_active() || harm == HarmLevel::None);
         // A queue would not show whether it comes from the cap that is being lifted.
         let may_grow = !self.caps.is_lifting();
         for (source, mut cap) in self.caps.iter().collect::<Vec<_>>() {
@@ -666,6 +682,8 @@ impl FloodState {
                 quickest: others.quickest(source),
                 is_idle: self.seconds_since(self.arrived_micros) > CURRENT,
                 is_in_vain: self.slowdown.are_caps_in_vain(),
+                has_drained,
+                has_others: others.are_present(),
                 recent,
                 current: self.demand(source, |flow| flow.current),
                 waiting: self.waiting(source) as f32 / share,
@@ -709,11 +727,16 @@ impl FloodState {
 
     /// Returns the requests in flight for a URL class that count against the caps of their clients
     /// instead. The queue counts them for both, so they would take the slots of their victims.
-    fn exempt(&self, source: FloodSource) -> u32 {
+    fn exempt(&self, source: FloodSource, in_flight: impl Fn(KeyIndex) -> u32) -> u32 {
         let flows = self.flows.iter();
         let flows =
             flows.filter(|(id, _)| id.is_from(source) && !self.caps.counts_for(*id, source));
-        flows.map(|(_, flow)| flow.in_flight).sum()
+        // The queue has not counted the requests from before the first cap.
+        let counted = flows.filter_map(|(id, flow)| {
+            let client = KeyIndex::client_from_bits(id.client?)?;
+            Some(flow.in_flight.min(in_flight(client)))
+        });
+        counted.sum()
     }
 
     /// If not, it may have begun in the middle of an incident. Some groups are never calm.

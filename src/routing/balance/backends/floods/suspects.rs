@@ -7,6 +7,8 @@
 //! |---|---|
 //! | under the limit, the costliest source needs no losses | it becomes usual; an outage of 80 s |
 //! | a deserted source needs only delayed victims | its backlog causes an outage of 30 s |
+//! | so does a slowed source that loses all its clients | patient pages are lost for 35 s |
+//! | a delay of ten seconds counts as a loss | a new client causes an outage of 50 s |
 //! | a client that fills one backend of a hash is a flood | two minutes pass before it gets a cap |
 //! | the main client of a URL gets its cap | the other users of that URL are lost for 50 s |
 
@@ -14,6 +16,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::cap::REQUEST_TIME_MAX;
 use super::counts::{CHANCE, Demand, RECENT, RequestCounts, merge_quiet};
 use super::flows::{CountedFlowId, FloodSource, UrlId, by_url};
 
@@ -25,6 +28,9 @@ pub(super) const SHARE_MIN: f32 = 1.0 / 12.0;
 
 /// By this factor, one time or load is far above another.
 pub(super) const FAR_MORE: f32 = 3.0;
+
+/// A source is slower than another if its requests take this many times as long.
+pub(super) const SLOWER_FACTOR: f32 = 1.3;
 
 /// With this many times the usual requests, there is a crowd. It excuses at most the second factor,
 /// because it may be another flood.
@@ -52,6 +58,8 @@ pub(super) struct Suspect {
     pub(super) victims: Demand,
     /// True if it has clearly more requests than usual.
     pub(super) has_grown: bool,
+    /// True if most of its clients leave early.
+    pub(super) is_deserted: bool,
     /// Its backend time above the expected amount.
     excess: f32,
     usual_requests: f32,
@@ -166,6 +174,12 @@ pub(super) fn is_slower(demand: Demand) -> bool {
         && demand.actual.mean_time() > FLOOD_FACTOR * demand.usual.mean_time()
 }
 
+/// Reports whether the requests of `one` source, which take `ratio` times as long as those of the
+/// `other`, are slower and have also slowed down far more.
+pub(super) fn has_slowed_more(one: Demand, other: Demand, ratio: f32) -> bool {
+    ratio > SLOWER_FACTOR && ratio * other.usual.mean_time() > FLOOD_FACTOR * one.usual.mean_time()
+}
+
 impl Suspect {
     fn examine(
         source: FloodSource,
@@ -201,7 +215,8 @@ impl Suspect {
         let factor = growth.max(0.8) * cost_factor(own, victims);
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
-        } else if group.has_lasted && has_gained_most && is_dominant(source, own, victims)
+        } else if has_gained_most
+            && (group.has_lasted && is_dominant(source, own, victims) || is_wasted(own, victims))
             || is_deserted(own) && 2.0 * own.actual.busy > victims.actual.busy
         {
             FloodKind::Dominant
@@ -216,6 +231,7 @@ impl Suspect {
             kind,
             victims,
             has_grown: growth > FLOOD_FACTOR,
+            is_deserted: is_deserted(own),
             excess,
             usual_requests: own.usual.arrived,
         })
@@ -260,13 +276,16 @@ fn shares_queue(own: Demand, victims: Demand, others: impl Iterator<Item = Deman
         || is_widespread && is_wasted && own.actual.busy > victims.actual.busy
 }
 
-/// Reports whether a URL class is clearly delayed beside a far larger or a deserted `suspect`. By
-/// the time that patient clients give up, the backlog could take minutes.
+/// Reports whether a URL class is clearly delayed, and that is enough to cap a `suspect`. By the
+/// time that patient clients give up, the backlog could take minutes.
 fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
     url.is_established()
         && url.is_piling_up(RECENT)
         && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 0.5
-        && (suspect.actual.busy > FAR_MORE * url.actual.busy || is_deserted(suspect))
+        && (suspect.actual.busy > FAR_MORE * url.actual.busy
+            || url.delay() > REQUEST_TIME_MAX
+            || is_deserted(suspect)
+            || is_wasted(suspect, url))
 }
 
 /// Returns how many times their usual requests the delayed URL classes have; at least 1.
@@ -288,6 +307,21 @@ fn is_deserted(own: Demand) -> bool {
     own.is_established()
         && left_early > CHANCE + (own.usual.left_share() + 0.5) * own.actual.arrived
         && own.actual.left_share() > 0.75
+}
+
+/// Reports whether a source fills the backends with responses that come too late for its clients,
+/// while its `victims` still get theirs. An impatient page beside a patient flood looks the same,
+/// except that it is no slower.
+fn is_wasted(own: Demand, victims: Demand) -> bool {
+    own.is_established()
+        && own.actual.left > CHANCE + (own.usual.left_share() + 0.75) * own.actual.arrived
+        && victims.actual.left_share() < 0.25
+        && own.actual.busy > victims.actual.busy
+        && has_slowed_more(
+            own,
+            victims,
+            own.actual.mean_time() / victims.actual.mean_time(),
+        )
 }
 
 /// A flood counts as usual if it has grown slowly, or was there before the group had the key.

@@ -20,6 +20,9 @@ const SLOW_TIME_MIN: f32 = 1.0;
 pub(super) struct Trouble {
     is_present: bool,
     late_for: f32,
+    steady_for: f32,
+    /// The recent backend time when `steady_for` was last zero.
+    steady_busy: f32,
     harmed_for: f32,
     losing_for: f32,
 }
@@ -33,6 +36,11 @@ impl Trouble {
     /// Returns for how long any requests have been late, including those of floods.
     pub(super) fn late_for(&self) -> f32 {
         self.late_for
+    }
+
+    /// Returns for how long they have been late without piling up any further.
+    pub(super) fn steady_for(&self) -> f32 {
+        self.steady_for
     }
 
     /// Returns for how long clients without a cap have been late or lost.
@@ -74,6 +82,11 @@ impl Trouble {
         } else {
             0.0
         };
+        let busy = urls.iter().map(|url| url.actual.busy).sum();
+        self.steady_for += seconds;
+        if !is_late || busy > SAME_SLOWDOWN.end * self.steady_busy {
+            (self.steady_for, self.steady_busy) = (0.0, busy);
+        }
         // A quiet site shows no harm for a moment now and then.
         let count = |time: f32, holds: bool, decline: f32| {
             if holds {
