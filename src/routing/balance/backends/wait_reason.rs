@@ -100,3 +100,23 @@ impl FreeSlots {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use weir_config::{PolicyKind, Priority};
+
+    use super::*;
+    use crate::backends::policy::tests::changed;
+
+    #[test]
+    fn flood_cap_is_the_reason_only_for_the_client_that_has_it() {
+        let group = changed(PolicyKind::RoundRobin, &[1], |_, _| {});
+        let [flood, other] = [1, 2].map(|id| Claim::from_hash(id << 32 | id, Priority::Normal));
+        let caps = BTreeMap::from([(flood.key(), 0)]);
+        group.queue().waiting.set_flood_caps(caps);
+        let reasons = [flood, other].map(|claim| find(&group, None, Some(claim), None));
+        assert_eq!(reasons, [WaitReason::FloodCap, WaitReason::Backlog]);
+    }
+}

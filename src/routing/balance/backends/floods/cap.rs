@@ -43,9 +43,9 @@ const DOMINANT_TIME_MAX: f32 = 1.0;
 /// However long such a source is stopped, it keeps this share of those slots.
 const TRUST_MIN: f32 = 0.4;
 
-/// Once the backends have drained, the pauses of an isolated source pass this many times as
-/// quickly. It needs responses to be cleared, and a slow page would otherwise take 20 seconds.
-const DRAINED_PACE: f32 = 9.0;
+/// Once the backends have drained, an isolated source pauses only for more than this many requests
+/// through all nodes. It needs responses to be cleared, which could take a slow page 20 seconds.
+const DRAINED_LOAD_MIN: f32 = 1.5;
 
 /// The cap of a cleared source grows by this share in a second.
 const LIFT_RATE: f32 = 0.1;
@@ -68,8 +68,8 @@ pub(super) struct FloodCap {
     has_grown: bool,
     /// The backend time by which the flood has exceeded a fractional cap.
     debt: f32,
-    /// How quickly that debt is paid off, as a multiple of the cap.
-    pace: f32,
+    /// The load that causes no debt even if the cap is smaller.
+    free_load: f32,
     since_wait: f32,
     since_decrease: f32,
     /// The mean of its current requests in flight through this node.
@@ -118,7 +118,7 @@ impl FloodCap {
             history: CapHistory::Untried,
             has_grown: false,
             debt: 0.0,
-            pace: 1.0,
+            free_load: 0.0,
             since_wait: 0.0,
             since_decrease: 0.0,
             load: extra,
@@ -207,7 +207,7 @@ impl FloodCap {
         } else {
             (ROUND_MAX * self.size()).clamp(1.0, REQUEST_TIME_MAX)
         };
-        let paid = self.pace * self.size();
+        let paid = self.size().max(self.free_load);
         self.debt = (self.debt + (used - paid) * seconds).clamp(0.0, debt_max);
     }
 
@@ -265,10 +265,10 @@ impl FloodCap {
     pub(super) fn review(&mut self, review: CapReview, may_grow: bool) {
         self.probations.advance(review.seconds);
         let is_undecided = self.is_isolated() && !self.is_culprit();
-        self.pace = if is_undecided && review.has_drained {
-            DRAINED_PACE
+        self.free_load = if is_undecided && review.has_drained {
+            DRAINED_LOAD_MIN * review.share
         } else {
-            1.0
+            0.0
         };
         if self.is_lifting() {
             return self.lift(review);
@@ -495,7 +495,6 @@ impl FloodCap {
             }
             CapHistory::InVain if review.cost() > FLOOD_FACTOR => cautious,
             _ if is_delayed => cautious,
-            _ if review.pages.are_calm() && may_be_honest => quick / 2.0,
             _ if review.pages.are_calm() => quick,
             _ => cautious.min(3.0 * quick),
         };
