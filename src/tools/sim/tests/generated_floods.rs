@@ -172,7 +172,7 @@ fn generated_floods_do_not_crowd_out_the_pages() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
     let surges = vec![
         25, 63, 187, 251, 402, 600, 22579, 30300, 30464, 50233, 50448, 70228, 101254, 112895,
-        116823, 117484, 124493,
+        116823, 117484, 124493, 124906, 126929, 331807,
     ];
     let mut report = String::new();
     for (onset, failed) in [
@@ -181,7 +181,8 @@ fn generated_floods_do_not_crowd_out_the_pages() {
             Onset::CostlierRequests,
             vec![
                 89, 402, 1165, 1231, 3527, 5439, 6455, 10633, 12747, 20943, 22781, 23929, 25590,
-                26334, 50676, 61065, 61089, 61198, 81164, 112697, 117398, 200081,
+                26334, 50676, 61065, 61089, 61198, 81164, 112697, 117398, 200081, 22555, 30044,
+                123737, 203452, 221603, 300607, 511260, 623976,
             ],
         ),
         (
@@ -190,7 +191,8 @@ fn generated_floods_do_not_crowd_out_the_pages() {
                 145, 168, 176, 287, 347, 349, 436, 1160, 1173, 1363, 1447, 2024, 2787, 3256, 4036,
                 5013, 6492, 6882, 7606, 8296, 8302, 10684, 10900, 11832, 11998, 12242, 12243,
                 14287, 16577, 17595, 18036, 18204, 18652, 19591, 19792, 21734, 26334, 50708, 62044,
-                62130, 65016, 65053, 92101, 101344, 104158, 202057, 207103,
+                62130, 65016, 65053, 92101, 101344, 104158, 202057, 207103, 100691, 117254, 126260,
+                202941, 319405, 502382, 513147, 606715,
             ],
         ),
     ] {
@@ -705,4 +707,23 @@ fn long_polls_that_begin_during_a_flood_are_served_after_it() {
     // Three in eight polls last longer than their clients wait.
     let served = run(&scenario, &weir(&scenario, "adaptive"), 2).kinds[1].availability();
     assert!(served > 0.5, "{served}");
+}
+
+/// The client was cleared, so its polls counted for the cap of its URL, like all other requests.
+#[test]
+#[ignore = "takes a while"]
+fn cap_of_the_only_url_ends_after_a_slowdown() {
+    let scenario = load(&format!(
+        "warmup = '290s'\nduration = '60s'\n{}\n\
+         backends = [{{ count = 2, capacity = 8, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 2, patience = '20s', kind = [\n\
+         {{ name = 'polls', url = 0, proxied = true, rate = 8, poll = '1s', \
+         patience = '30s' }}] }}\n\
+         failure = [{{ kind = 'delay', by = '8s', ramp = '40s', at = '120s', lasts = '120s', \
+         share = 1.0 }}]\n\
+         group.requests_max = 'auto'",
+        work(2.0, 0.3),
+    ));
+    let served = run(&scenario, &weir(&scenario, "round_robin"), 500_175).availability();
+    assert!(served > 0.95, "{served}");
 }

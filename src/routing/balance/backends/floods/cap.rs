@@ -200,14 +200,15 @@ impl FloodCap {
         self.conduct.advance(seconds, is_waiting);
         self.load += (in_flight as f32 - self.load) * (seconds / SHORT_ROUND).min(1.0);
         let used = (in_flight as f32).min(self.size().ceil());
+        let paid = self.size().max(self.free_load);
         // A request may have waited behind a backlog, which must not pause its source for minutes.
         // An isolated source needs further requests to be cleared.
-        let debt_max = if self.is_unconfirmed() && self.state == CapState::Stopped {
+        let may_have_waited = self.state == CapState::Stopped && self.free_load == 0.0;
+        let debt_max = if self.is_unconfirmed() && may_have_waited {
             1.0
         } else {
-            (ROUND_MAX * self.size()).clamp(1.0, REQUEST_TIME_MAX)
+            (ROUND_MAX * paid).clamp(1.0, REQUEST_TIME_MAX)
         };
-        let paid = self.size().max(self.free_load);
         self.debt = (self.debt + (used - paid) * seconds).clamp(0.0, debt_max);
     }
 

@@ -6,10 +6,12 @@
 //! | takes its usual time beside a rival | a page stays capped for as long as that flood lasts |
 //! | needs less than one slot | the same, if the flood's few requests keep delaying it |
 //! | is the least while all have caps | nothing shows harm, so the flood's cap grows for good |
+//! | is a URL with all the traffic | its cap protects nobody, and grows for two minutes |
 //! | had changed, and is usual again | its requests wait until the cap has grown slowly |
 //!
 //! Rejected: releasing long polls that look usual. Some had turned into work, and quiet sites
-//! noticed too late.
+//! noticed too late. Doubling the growth of their caps did that too, although it left a fifth
+//! fewer caps behind.
 
 use super::counts::{CHANCE, RECENT};
 use super::others::HarmLevel;

@@ -190,10 +190,17 @@ impl CountedFlows {
         (stands_out && others.is_established()).then_some((client?, time))
     }
 
-    /// Reports whether this node has had no requests for about two minutes, or none at all. A
-    /// minute can pass by chance on a quiet node, which would then learn a flood as usual.
+    /// Reports whether this node has had no requests for about a minute, or none at all. That
+    /// happens by chance on a quiet node, which would learn the next flood as usual. It needs two.
     pub(super) fn is_idle(&self) -> bool {
-        self.local_arrivals < (-USUAL_MEMORY / RECENT).exp()
+        let rate: f32 = self.flows.values().map(|flow| flow.usual.arrived).sum();
+        let is_quiet = rate * RECENT < CHANCE;
+        self.local_arrivals
+            < if is_quiet {
+                (-USUAL_MEMORY / RECENT).exp()
+            } else {
+                0.001
+            }
     }
 
     /// Reports whether the usual counts cover enough time to include long polls.

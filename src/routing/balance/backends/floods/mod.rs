@@ -157,6 +157,7 @@ impl FloodControl {
         now_micros: u64,
     ) -> Option<FloodSample> {
         let class = claim.url().class()?;
+        self.name.get_or_init(|| Arc::clone(group.shared_name()));
         // After a burst, the next sample could otherwise take minutes.
         if self.weighed_micros.load(Relaxed).abs_diff(now_micros) > 2 * REVIEW_MICROS {
             self.change(now_micros, |_| ());
@@ -166,7 +167,6 @@ impl FloodControl {
         if random_share(now_micros ^ u64::from(client)) * weight as f32 > 1.0 {
             return None;
         }
-        self.name.get_or_init(|| Arc::clone(group.shared_name()));
         let history = group.history();
         let id = CountedFlowId {
             url: history.url_id(class),

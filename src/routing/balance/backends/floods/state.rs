@@ -82,8 +82,11 @@ pub(super) struct ObservedRequest {
     weight: u32,
     arrived_micros: u64,
     sent_micros: Option<u64>,
-    has_left: bool,
+    /// When its client has left, unless it has had a response since.
+    left_micros: Option<u64>,
     is_judged: bool,
+    /// True if it was sent during an isolation, and so is no part of the backlog before it.
+    is_probe: bool,
 }
 
 /// What the next process needs to continue: the usual traffic, and the caps in thousandths.
@@ -242,8 +245,9 @@ impl FloodState {
             weight,
             arrived_micros: self.now_micros,
             sent_micros: None,
-            has_left: false,
+            left_micros: None,
             is_judged: false,
+            is_probe: false,
         }
     }
 
@@ -252,6 +256,7 @@ impl FloodState {
             return;
         }
         request.sent_micros = Some(self.now_micros);
+        request.is_probe = self.isolation.is_active();
         let elapsed = self.seconds_since(self.reviewed_micros);
         let flow = self.flows.flow_mut(request.flow);
         flow.waiting -= request.weight;
@@ -261,10 +266,10 @@ impl FloodState {
 
     /// Records that the client of a request gets no response. It is lost if it was nearly late.
     pub(super) fn abandon(&mut self, request: &mut ObservedRequest) {
-        if request.has_left || request.is_judged {
+        if request.left_micros.is_some() || request.is_judged {
             return;
         }
-        request.has_left = true;
+        request.left_micros = Some(self.now_micros);
         self.flows.flow_mut(request.flow).new.left += request.weight as f32;
         let late_after = self
             .urls
@@ -278,6 +283,7 @@ impl FloodState {
 
     /// Records the head of a response, for which the backend `took` this time.
     pub(super) fn respond(&mut self, request: &mut ObservedRequest, took: f32) {
+        request.left_micros = None;
         if let Some(times) = self.urls.get(&request.flow.id.url)
             && let Some(sent_micros) = request.sent_micros
             && !times.is_cache_hit(request.flow.id.client, took)
@@ -301,6 +307,15 @@ impl FloodState {
     /// Stops counting a request. This must be the last call for it.
     pub(super) fn end(&mut self, request: &mut ObservedRequest) {
         self.abandon(request);
+        let awaited = request
+            .left_micros
+            .map_or(0.0, |left| self.seconds_since(left));
+        if awaited + 1.0 > REQUEST_TIME_MAX
+            && self.caps.is_capped(request.flow.id)
+            && !request.is_probe
+        {
+            self.backlog_end_micros = self.now_micros + BACKLOG_MICROS;
+        }
         let elapsed = self.seconds_since(self.reviewed_micros);
         let flow = self.flows.flow_mut(request.flow);
         if request.sent_micros.is_some() {
@@ -613,8 +628,8 @@ impl FloodState {
         }
     }
 
-    /// Notes that the floods have left requests that weir has stopped waiting for. The few requests
-    /// of an isolation are no backlog.
+    /// Finds a backlog in the counts of all nodes, because a quiet one may have no part in it. They
+    /// do not show which requests were sent during an isolation.
     fn look_for_backlog(&mut self) {
         let floods = self.flows.iter().filter(|(id, _)| self.caps.is_capped(*id));
         let floods = floods.map(|(_, flow)| flow.current).sum::<Demand>().actual;

@@ -8,9 +8,12 @@
 //! | under the limit, the costliest source needs no losses | it becomes usual; an outage of 80 s |
 //! | a deserted source needs only delayed victims | its backlog causes an outage of 30 s |
 //! | so does a slowed source that loses all its clients | patient pages are lost for 35 s |
-//! | a delay of ten seconds counts as a loss | a new client causes an outage of 50 s |
+//! | or any such source, once the delay is ten seconds | a new client causes an outage of 50 s |
 //! | a client that fills one backend of a hash is a flood | two minutes pass before it gets a cap |
 //! | the main client of a URL gets its cap | the other users of that URL are lost for 50 s |
+//!
+//! Rejected: taking such a delay for a loss whatever the suspect. With a slow database and patient
+//! clients, a new URL then got 11 % of its responses instead of 97.
 
 use std::collections::BTreeMap;
 
@@ -36,6 +39,9 @@ pub(super) const SLOWER_FACTOR: f32 = 1.3;
 /// because it may be another flood.
 pub(super) const CROWD_GROWTH: f32 = 1.3;
 const CROWD_GROWTH_MAX: f32 = 12.0;
+
+/// A cap costs a source little if this share of its clients gets no response anyway.
+const DESERTED_SHARE: f32 = 0.75;
 
 /// A queue that all clients share delays nearly all requests, unlike customers that hang and retry.
 pub(super) const LATE_SHARE_IN_QUEUE: f32 = 0.85;
@@ -283,7 +289,7 @@ fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
         && url.is_piling_up(RECENT)
         && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 0.5
         && (suspect.actual.busy > FAR_MORE * url.actual.busy
-            || url.delay() > REQUEST_TIME_MAX
+            || url.delay() > REQUEST_TIME_MAX && suspect.actual.left_share() > DESERTED_SHARE
             || is_deserted(suspect)
             || is_wasted(suspect, url))
 }
@@ -306,7 +312,7 @@ fn is_deserted(own: Demand) -> bool {
     let left_early = own.actual.left - own.actual.lost;
     own.is_established()
         && left_early > CHANCE + (own.usual.left_share() + 0.5) * own.actual.arrived
-        && own.actual.left_share() > 0.75
+        && own.actual.left_share() > DESERTED_SHARE
 }
 
 /// Reports whether a source fills the backends with responses that come too late for its clients,
@@ -314,8 +320,8 @@ fn is_deserted(own: Demand) -> bool {
 /// except that it is no slower.
 fn is_wasted(own: Demand, victims: Demand) -> bool {
     own.is_established()
-        && own.actual.left > CHANCE + (own.usual.left_share() + 0.75) * own.actual.arrived
-        && victims.actual.left_share() < 0.25
+        && own.actual.left > CHANCE + (own.usual.left_share() + DESERTED_SHARE) * own.actual.arrived
+        && victims.actual.left_share() < 1.0 - DESERTED_SHARE
         && own.actual.busy > victims.actual.busy
         && has_slowed_more(
             own,

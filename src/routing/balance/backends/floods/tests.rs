@@ -212,6 +212,20 @@ fn next_process_isolates_a_flood_that_began_just_before_it() {
     assert_eq!(next.capped().len(), 2);
 }
 
+/// The queue had not counted the earlier requests of the client, so they became slots of its URL.
+#[test]
+fn url_gets_extra_slots_only_for_the_counted_requests_of_a_capped_client() {
+    let busy = SteadyRequests {
+        client: Some(FLOODER),
+        ..PAGES
+    };
+    let mut node = ObservingNode::default();
+    node.run(60, &[PAGES, busy]);
+    node.run(19, &[LOST_PAGES, FLOOD]);
+    let slots = |counted| node.state.slots(|_| counted)[&PAGES.known().class.into()];
+    assert_eq!([slots(3) - slots(0), slots(99) - slots(0)], [3, 10]);
+}
+
 #[test]
 fn next_process_ends_an_isolation_that_does_not_help() {
     let (node, lost) = ObservingNode::isolating();
