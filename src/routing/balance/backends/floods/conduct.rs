@@ -129,7 +129,8 @@ fn is_change_certain(review: CapReview) -> bool {
     } else {
         0.5
     };
-    review.is_impatient() || actual.ended > ended_min && (is_quicker || !review.pages.show_queue())
+    let has_no_queue = review.pages.are_seen && !review.pages.show_queue();
+    review.is_impatient() || actual.ended > ended_min && (is_quicker || has_no_queue)
 }
 
 /// Returns the factor by which the rate or the time of a source differs from the usual one, beyond

@@ -203,6 +203,13 @@ impl CountedFlows {
             }
     }
 
+    /// Reports whether there are requests apart from those of a `source`, or usually are.
+    pub(super) fn has_others(&self, source: FloodSource) -> bool {
+        let others = self.iter().filter(|(id, _)| !id.is_from(source));
+        let others: Demand = others.map(|(_, flow)| flow.recent).sum();
+        others.actual.arrived + others.usual.arrived > 0.1
+    }
+
     /// Reports whether the usual counts cover enough time to include long polls.
     pub(super) fn knows_usual(&self) -> bool {
         self.usual_seconds > 2.0 * PERIOD

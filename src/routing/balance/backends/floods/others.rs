@@ -73,11 +73,6 @@ impl OtherClients {
         worst.max(HarmLevel::new(quiet.0, quiet.1))
     }
 
-    pub(super) fn are_present(&self) -> bool {
-        let all: Demand = self.recent.values().copied().sum();
-        all.actual.arrived + all.usual.arrived > 0.5
-    }
-
     pub(super) fn page_times(&self, urls: &BTreeMap<UrlId, UrlTimes>) -> PageTimes {
         PageTimes::new(self.recent.iter().filter_map(|(url, recent)| {
             Some((*recent, self.current[url], urls.get(url)?.base_time()?))

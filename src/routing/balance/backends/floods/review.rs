@@ -21,7 +21,7 @@ pub(super) struct CapReview {
     pub(super) is_in_vain: bool,
     /// True if the isolated sources have left the backends, and no other client is harmed.
     pub(super) has_drained: bool,
-    /// True if the group has other traffic than that of the sources with caps.
+    /// True if the group has other traffic, with or without a cap.
     pub(super) has_others: bool,
     /// Its requests through all nodes. The number of waiting ones is an estimate.
     pub(super) recent: Demand,
@@ -91,7 +91,7 @@ impl CapReview {
 
     /// Reports whether it is a URL class with all the traffic of its group.
     pub(super) fn protects_nobody(self) -> bool {
-        !self.is_client && !self.is_idle && !self.has_others && self.standing.is_alone
+        !self.is_client && !self.is_idle && !self.has_others
     }
 
     /// Reports whether it has hardly any requests.

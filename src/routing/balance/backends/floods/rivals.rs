@@ -27,8 +27,6 @@ struct CappedSource {
 
 #[derive(Clone, Copy)]
 pub(super) struct Standing {
-    /// True if no other source waits for a cap.
-    pub(super) is_alone: bool,
     /// True if a rival is a culprit, or usually has more requests in flight.
     pub(super) has_rival: bool,
     /// True if it consists of long polls, and a rival is more likely to do any harm.
@@ -96,7 +94,6 @@ impl Rivals {
                 .clone()
                 .any(|rival| is_costlier(recent, rival.recent));
         Standing {
-            is_alone: rivals.clone().next().is_none(),
             is_spared: usual.mean_time() >= LONG_POLL_TIME
                 && recent.actual.mean_time() < SAME_SLOWDOWN.end * usual.mean_time()
                 && !cap.is_culprit()

@@ -698,7 +698,7 @@ impl FloodState {
                 is_idle: self.seconds_since(self.arrived_micros) > CURRENT,
                 is_in_vain: self.slowdown.are_caps_in_vain(),
                 has_drained,
-                has_others: others.are_present(),
+                has_others: self.flows.has_others(source),
                 recent,
                 current: self.demand(source, |flow| flow.current),
                 waiting: self.waiting(source) as f32 / share,

@@ -285,11 +285,14 @@ fn shares_queue(own: Demand, victims: Demand, others: impl Iterator<Item = Deman
 /// Reports whether a URL class is clearly delayed, and that is enough to cap a `suspect`. By the
 /// time that patient clients give up, the backlog could take minutes.
 fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
+    // Unlike a queue, backends that hang give no late responses.
+    let time = url.actual.mean_response_time();
+    let is_far_behind = time.is_some_and(|time| time > url.usual.mean_time() + REQUEST_TIME_MAX);
     url.is_established()
         && url.is_piling_up(RECENT)
         && url.actual.mean_time() > FAR_MORE * url.usual.mean_time() + 0.5
         && (suspect.actual.busy > FAR_MORE * url.actual.busy
-            || url.delay() > REQUEST_TIME_MAX && suspect.actual.left_share() > DESERTED_SHARE
+            || is_far_behind && suspect.actual.left_share() > DESERTED_SHARE
             || is_deserted(suspect)
             || is_wasted(suspect, url))
 }
