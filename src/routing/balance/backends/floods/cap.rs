@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use super::conduct::Conduct;
-use super::counts::CURRENT;
+use super::counts::{CURRENT, PAGE_TIME_MAX};
 use super::others::HarmLevel;
 use super::probation::{ProbationRecord, ProbationResult};
 use super::review::CapReview;
@@ -265,7 +265,9 @@ impl FloodCap {
     /// It does not grow unless it `may_grow`.
     pub(super) fn review(&mut self, review: CapReview, may_grow: bool) {
         self.probations.advance(review.seconds);
-        let is_undecided = self.is_isolated() && !self.is_culprit();
+        // The responses of long polls would not clear them.
+        let is_undecided =
+            self.is_isolated() && !self.is_culprit() && review.usual_time() < PAGE_TIME_MAX;
         self.free_load = if is_undecided && review.has_drained {
             DRAINED_LOAD_MIN * review.share
         } else {
