@@ -30,7 +30,7 @@ pub fn find(
     if group.standing().awaits_checks() {
         return WaitReason::FirstChecks;
     }
-    if claim.is_some_and(|claim| group.queue().waiting.has_flood_cap(&claim)) {
+    if claim.is_some_and(|claim| group.queue().waiting.waits_for_flood_cap(&claim)) {
         return WaitReason::FloodCap;
     }
     if group.throttles(profile) {
@@ -111,10 +111,10 @@ mod tests {
     use crate::backends::policy::tests::changed;
 
     #[test]
-    fn flood_cap_is_the_reason_only_for_the_client_that_has_it() {
+    fn flood_cap_is_the_reason_only_for_the_client_that_has_reached_it() {
         let group = changed(PolicyKind::RoundRobin, &[1], |_, _| {});
         let [flood, other] = [1, 2].map(|id| Claim::from_hash(id << 32 | id, Priority::Normal));
-        let caps = BTreeMap::from([(flood.key(), 0)]);
+        let caps = BTreeMap::from([(flood.key(), 0), (other.key(), 1)]);
         group.queue().waiting.set_flood_caps(caps);
         let reasons = [flood, other].map(|claim| find(&group, None, Some(claim), None));
         assert_eq!(reasons, [WaitReason::FloodCap, WaitReason::Backlog]);

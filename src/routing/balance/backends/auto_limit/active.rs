@@ -500,7 +500,7 @@ impl ActiveLimit {
 
     /// Reports whether a response would acknowledge the requests in a window long before they end.
     /// Such a request needs no free slot, or long polls could take every slot during a drain.
-    /// Before the proof, it also passes slower requests that could not show the queue.
+    /// Before the proof, a smaller difference is enough if they are too slow to reveal the queue.
     fn would_overtake(&self, backend: BackendSlot, class: UrlClass) -> bool {
         let expected = self.times[class.index()].expected();
         let both = self.windows.get(&backend).zip(expected);

@@ -174,7 +174,7 @@ impl LimitState {
             return;
         };
         let own = detector.evidence();
-        // A flood without a cap moves on from an ejected backend, and the next shows no rise yet.
+        // An uncapped flood moves on when its backend is ejected. Cover the next one early.
         let may_spread = scope.is_some() && !group.queue().waiting.has_flood_caps();
         if may_spread && let Some(active) = &mut self.active {
             let has_shed_backlog = |backend: &Backend| {

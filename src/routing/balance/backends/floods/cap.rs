@@ -43,8 +43,8 @@ const DOMINANT_TIME_MAX: f32 = 1.0;
 /// However long such a source is stopped, it keeps this share of those slots.
 const TRUST_MIN: f32 = 0.4;
 
-/// Once the backends have drained, an isolated source pauses only for more than this many requests
-/// through all nodes. It needs responses to be cleared, which could take a slow page 20 seconds.
+/// After a drain, an isolated source may have about this many requests in flight through all nodes.
+/// It needs responses to be cleared, and longer pauses could delay that by 20 seconds.
 const DRAINED_LOAD_MIN: f32 = 1.5;
 
 /// The cap of a cleared source grows by this share in a second.
@@ -265,10 +265,9 @@ impl FloodCap {
     /// It does not grow unless it `may_grow`.
     pub(super) fn review(&mut self, review: CapReview, may_grow: bool) {
         self.probations.advance(review.seconds);
-        // The responses of long polls would not clear them.
-        let is_undecided =
-            self.is_isolated() && !self.is_culprit() && review.usual_time() < PAGE_TIME_MAX;
-        self.free_load = if is_undecided && review.has_drained {
+        // Long polls are excluded, because more responses would not clear them.
+        let needs_responses = self.may_be_victim() && review.usual_time() < PAGE_TIME_MAX;
+        self.free_load = if needs_responses && review.has_drained {
             DRAINED_LOAD_MIN * review.share
         } else {
             0.0
@@ -318,6 +317,10 @@ impl FloodCap {
         {
             self.decrease();
         }
+    }
+
+    fn may_be_victim(&self) -> bool {
+        self.is_isolated() && !self.is_culprit()
     }
 
     fn is_spared(&self, review: CapReview) -> bool {
@@ -463,10 +466,9 @@ impl FloodCap {
             return;
         }
         let is_delayed = review.pages.show_queue();
-        // Long polls need many slots, and nothing but the isolation speaks against these.
-        let may_be_honest =
-            self.history == CapHistory::Untried && review.may_poll() && !self.is_culprit();
-        if may_be_honest && !is_delayed {
+        // Long polls need many slots, so they get a head start if only an isolation has capped them.
+        let may_be_honest = self.may_be_victim() && self.history == CapHistory::Untried;
+        if may_be_honest && review.may_poll() && !is_delayed {
             self.extra = self.extra.max(review.pages.usual_load * review.share / 2.0);
         }
         let quick = review.pages.lag.max(round.min(SHORT_ROUND));

@@ -10,8 +10,8 @@
 //! | had changed, and is usual again | its requests wait until the cap has grown slowly |
 //!
 //! Rejected: releasing long polls that look usual. Some had turned into work, and quiet sites
-//! noticed too late. Doubling the growth of their caps did that too, although it left a fifth
-//! fewer caps behind.
+//! noticed too late. Letting their caps grow twice as fast had the same problem, although it left
+//! a fifth fewer caps behind.
 
 use super::counts::{CHANCE, RECENT};
 use super::others::HarmLevel;

@@ -66,8 +66,8 @@ impl IsolatedSource {
         (current.busy / current.ended).max(response_time(current))
     }
 
-    /// Returns how much of the backends it would need if its requests took this `time`. A queue adds
-    /// the same time to all requests, which favours a source with few of them. So it counts twice.
+    /// Returns how much of the backends it would need if its requests took this `time`. A queue
+    /// adds the same time to all requests, which favours a source with few. So the time is squared.
     fn demand(&self, time: f32) -> f32 {
         self.recent.actual.arrived * time.powi(2)
     }
@@ -246,7 +246,7 @@ impl Findings {
     /// A short queue shows in the times of quick pages, but not in those of slow sources.
     fn look_for_queue(&mut self, isolated: &[IsolatedSource]) {
         for own in isolated {
-            // With one request in flight, `time` soars until each response.
+            // Not `own.time()`, which spikes between responses if only one request is in flight.
             let time = response_time(own.current.actual);
             let is_queued = |other: &IsolatedSource| {
                 !self.sources[&other.source].was_quick

@@ -190,8 +190,8 @@ impl CountedFlows {
         (stands_out && others.is_established()).then_some((client?, time))
     }
 
-    /// Reports whether this node has had no requests for about a minute, or none at all. That
-    /// happens by chance on a quiet node, which would learn the next flood as usual. It needs two.
+    /// Reports whether this node has had no requests for about a minute, or none at all. A quiet
+    /// node needs two minutes, because one can pass by chance and the next flood would look usual.
     pub(super) fn is_idle(&self) -> bool {
         let rate: f32 = self.flows.values().map(|flow| flow.usual.arrived).sum();
         let is_quiet = rate * RECENT < CHANCE;

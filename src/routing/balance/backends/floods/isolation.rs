@@ -75,7 +75,8 @@ pub(super) struct Isolation {
 /// Why an isolation is being considered, which decides how many losses it needs.
 #[derive(Clone, Copy)]
 pub(super) enum IsolationReason {
-    /// A URL class would otherwise get a cap although it has not changed, and may be a victim.
+    /// A URL class would otherwise get a cap although it has not changed, and its clients do
+    /// not leave early. It may be a victim.
     Suspect,
     /// Clients are lost, perhaps only to the backlog of a known flood.
     Backlog,

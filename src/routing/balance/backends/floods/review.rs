@@ -19,7 +19,8 @@ pub(super) struct CapReview {
     pub(super) is_idle: bool,
     /// True if clients have long been lost, although the sources with caps have left the backends.
     pub(super) is_in_vain: bool,
-    /// True if the isolated sources have left the backends, and no other client is harmed.
+    /// True if the isolated sources have left the backends. After an isolation, the other clients
+    /// must also be unharmed.
     pub(super) has_drained: bool,
     /// True if the group has other traffic, with or without a cap.
     pub(super) has_others: bool,

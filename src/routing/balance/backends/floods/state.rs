@@ -42,8 +42,8 @@ const BACKLOG_MICROS: u64 = 120_000_000;
 const CAP_MIN: f32 = 0.25;
 const CAP_SHARE_MIN: f32 = 1.0 / 8.0;
 
-/// With fewer requests of isolated sources in flight, apart from long polls, the backends have
-/// drained.
+/// The backends count as drained once the isolated sources have fewer than this many requests in
+/// flight, not counting long polls.
 const DRAINED_LOAD: f32 = 3.0;
 
 #[derive(Default)]
@@ -133,7 +133,7 @@ impl FloodState {
     }
 
     /// Returns how many requests each counter of the queue may have in flight at this moment.
-    /// `in_flight` returns the requests that it has.
+    /// `in_flight` returns the current requests of a counter.
     pub(super) fn slots(&self, in_flight: impl Fn(KeyIndex) -> u32) -> BTreeMap<KeyIndex, u32> {
         let slots = self.caps.in_force().filter_map(|(source, cap)| {
             let slots = cap.slots().saturating_add(self.exempt(source, &in_flight));
@@ -628,10 +628,12 @@ impl FloodState {
         }
     }
 
-    /// Finds a backlog in the counts of all nodes, because a quiet one may have no part in it. They
-    /// do not show which requests were sent during an isolation.
+    /// Looks for a backlog in the counts of all nodes, because a quiet node may have no requests in
+    /// it. These counts cannot tell long polls or the probes of an isolation from a backlog.
     fn look_for_backlog(&mut self) {
-        let floods = self.flows.iter().filter(|(id, _)| self.caps.is_capped(*id));
+        let floods = self.flows.iter().filter(|(id, flow)| {
+            self.caps.is_capped(*id) && flow.recent.usual.mean_time() < PAGE_TIME_MAX
+        });
         let floods = floods.map(|(_, flow)| flow.current).sum::<Demand>().actual;
         let are_unanswered = floods.ended > 0.8
             && 2.0 * floods.responses < floods.ended

@@ -7,12 +7,12 @@
 //! |---|---|
 //! | under the limit, the costliest source needs no losses | it becomes usual; an outage of 80 s |
 //! | a deserted source needs only delayed victims | its backlog causes an outage of 30 s |
-//! | so does a slowed source that loses all its clients | patient pages are lost for 35 s |
-//! | or any such source, once the delay is ten seconds | a new client causes an outage of 50 s |
+//! | so does a slowed source that loses most clients | patient pages are lost for 35 s |
+//! | or any that loses most, at a delay of ten seconds | a new client causes an outage of 50 s |
 //! | a client that fills one backend of a hash is a flood | two minutes pass before it gets a cap |
 //! | the main client of a URL gets its cap | the other users of that URL are lost for 50 s |
 //!
-//! Rejected: taking such a delay for a loss whatever the suspect. With a slow database and patient
+//! Rejected: treating that delay as a loss for every suspect. With a slow database and patient
 //! clients, a new URL then got 11 % of its responses instead of 97.
 
 use std::collections::BTreeMap;
@@ -222,7 +222,8 @@ impl Suspect {
         let kind = if factor > FLOOD_FACTOR {
             FloodKind::Changed
         } else if has_gained_most
-            && (group.has_lasted && is_dominant(source, own, victims) || is_wasted(own, victims))
+            && (group.has_lasted && is_dominant(source, own, victims)
+                || has_outgrown_patience(own, victims))
             || is_deserted(own) && 2.0 * own.actual.busy > victims.actual.busy
         {
             FloodKind::Dominant
@@ -294,7 +295,7 @@ fn is_crowded_out(url: Demand, suspect: Demand) -> bool {
         && (suspect.actual.busy > FAR_MORE * url.actual.busy
             || is_far_behind && suspect.actual.left_share() > DESERTED_SHARE
             || is_deserted(suspect)
-            || is_wasted(suspect, url))
+            || has_outgrown_patience(suspect, url))
 }
 
 /// Returns how many times their usual requests the delayed URL classes have; at least 1.
@@ -321,7 +322,7 @@ fn is_deserted(own: Demand) -> bool {
 /// Reports whether a source fills the backends with responses that come too late for its clients,
 /// while its `victims` still get theirs. An impatient page beside a patient flood looks the same,
 /// except that it is no slower.
-fn is_wasted(own: Demand, victims: Demand) -> bool {
+fn has_outgrown_patience(own: Demand, victims: Demand) -> bool {
     own.is_established()
         && own.actual.left > CHANCE + (own.usual.left_share() + DESERTED_SHARE) * own.actual.arrived
         && victims.actual.left_share() < 1.0 - DESERTED_SHARE

@@ -12,7 +12,7 @@ struct CappedKey {
     slots: u32,
     /// Flood control knows only counters, so the name comes from the first request that waits.
     name: Option<String>,
-    /// True once a [`FloodChanges`] has had the name.
+    /// True once the name has been reported in [`FloodChanges::begun`].
     is_reported: bool,
 }
 

@@ -443,9 +443,8 @@ impl<H> QueueScheduler<H> {
         self.flood_slots.set(caps)
     }
 
-    pub(crate) fn has_flood_cap(&self, claim: &Claim) -> bool {
-        let mut keys = [claim.key(), claim.url()].into_iter();
-        keys.any(|key| self.flood_slots.get(key).is_some())
+    pub(crate) fn waits_for_flood_cap(&self, claim: &Claim) -> bool {
+        self.is_at_flood_cap(claim.key()) || self.is_at_flood_cap(claim.url())
     }
 
     pub(crate) fn flood_name(&self, key: KeyIndex) -> Option<String> {
@@ -517,9 +516,12 @@ impl<H> QueueScheduler<H> {
     }
 
     fn is_at_cap(&self, key: KeyIndex) -> bool {
-        let flood_cap = self.flood_slots.get(key);
-        flood_cap.is_some_and(|cap| self.loads.get(key) >= cap)
-            || self.caps.is_reached(key, &self.loads)
+        self.is_at_flood_cap(key) || self.caps.is_reached(key, &self.loads)
+    }
+
+    fn is_at_flood_cap(&self, key: KeyIndex) -> bool {
+        let cap = self.flood_slots.get(key);
+        cap.is_some_and(|cap| self.loads.get(key) >= cap)
     }
 
     fn update_order(&mut self, now_micros: u64) {

@@ -168,9 +168,9 @@ impl WaitQueue {
         changes
     }
 
-    /// Returns whether flood control has a cap for this client or URL class.
-    pub(crate) fn has_flood_cap(&self, claim: &Claim) -> bool {
-        self.has_flood_caps() && self.lock().has_flood_cap(claim)
+    /// Returns whether this client or URL class has reached a cap of flood control.
+    pub(crate) fn waits_for_flood_cap(&self, claim: &Claim) -> bool {
+        self.has_flood_caps() && self.lock().waits_for_flood_cap(claim)
     }
 
     /// Returns the name of a flood, once one of its requests has waited.
