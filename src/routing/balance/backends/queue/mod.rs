@@ -3,7 +3,7 @@
 pub(super) mod caps;
 pub mod claim;
 mod fair_order;
-mod flood_slots;
+pub(super) mod flood_slots;
 pub(super) mod loads;
 mod losses;
 pub mod scheduler;
