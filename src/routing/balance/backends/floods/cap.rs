@@ -66,10 +66,7 @@ pub(super) struct FloodCap {
     history: CapHistory,
     /// True if `extra` has grown since its last decrease.
     has_grown: bool,
-    /// The backend time by which the flood has exceeded a fractional cap.
-    debt: f32,
-    /// The load that causes no debt even if the cap is smaller.
-    free_load: f32,
+    pacing: Pacing,
     since_wait: f32,
     since_decrease: f32,
     /// The mean of its current requests in flight through this node.
@@ -78,6 +75,15 @@ pub(super) struct FloodCap {
     /// True if an isolation has succeeded without clearing its source.
     is_confirmed: bool,
     probations: ProbationRecord,
+}
+
+/// The pauses of a fractional cap.
+#[derive(Clone, Copy, Debug, Default)]
+struct Pacing {
+    /// The backend time by which the flood has exceeded its cap.
+    debt: f32,
+    /// The load that causes no debt even if the cap is smaller.
+    free_load: f32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -117,8 +123,7 @@ impl FloodCap {
             extra_min,
             history: CapHistory::Untried,
             has_grown: false,
-            debt: 0.0,
-            free_load: 0.0,
+            pacing: Pacing::default(),
             since_wait: 0.0,
             since_decrease: 0.0,
             load: extra,
@@ -182,7 +187,7 @@ impl FloodCap {
 
     /// Returns how many requests may be in flight at this moment.
     pub(super) fn slots(&self) -> u32 {
-        if self.debt > 0.0 {
+        if self.pacing.debt > 0.0 {
             self.size() as u32
         } else {
             self.size().ceil() as u32
@@ -200,16 +205,16 @@ impl FloodCap {
         self.conduct.advance(seconds, is_waiting);
         self.load += (in_flight as f32 - self.load) * (seconds / SHORT_ROUND).min(1.0);
         let used = (in_flight as f32).min(self.size().ceil());
-        let paid = self.size().max(self.free_load);
+        let paid = self.size().max(self.pacing.free_load);
         // A request may have waited behind a backlog, which must not pause its source for minutes.
         // An isolated source needs further requests to be cleared.
-        let may_have_waited = self.state == CapState::Stopped && self.free_load == 0.0;
+        let may_have_waited = self.state == CapState::Stopped && self.pacing.free_load == 0.0;
         let debt_max = if self.is_unconfirmed() && may_have_waited {
             1.0
         } else {
             (ROUND_MAX * paid).clamp(1.0, REQUEST_TIME_MAX)
         };
-        self.debt = (self.debt + (used - paid) * seconds).clamp(0.0, debt_max);
+        self.pacing.debt = (self.pacing.debt + (used - paid) * seconds).clamp(0.0, debt_max);
     }
 
     /// Lets it grow quickly from this size, because holding the flood back has not helped.
@@ -267,7 +272,7 @@ impl FloodCap {
         self.probations.advance(review.seconds);
         // Long polls are excluded, because more responses would not clear them.
         let needs_responses = self.may_be_victim() && review.usual_time() < PAGE_TIME_MAX;
-        self.free_load = if needs_responses && review.has_drained {
+        self.pacing.free_load = if needs_responses && review.has_drained {
             DRAINED_LOAD_MIN * review.share
         } else {
             0.0
@@ -336,16 +341,16 @@ impl FloodCap {
             && review.total_load() > 1.5 * self.size() / review.share + 1.0;
         if review.has_left() {
             // It keeps its cap against a burst, but one request may pass.
-            self.debt = 0.0;
+            self.pacing.debt = 0.0;
         } else if is_exceeded {
             let time = if self.is_unconfirmed() {
                 1.0
             } else {
                 request_time
             };
-            self.debt = review.random * time + self.size() * review.seconds;
+            self.pacing.debt = review.random * time + self.size() * review.seconds;
         } else if was_stopped && !self.is_isolated() {
-            self.debt = review.random * request_time;
+            self.pacing.debt = review.random * request_time;
         }
     }
 
@@ -397,7 +402,7 @@ impl FloodCap {
     }
 
     fn lift(&mut self, review: CapReview) {
-        self.debt = 0.0;
+        self.pacing.debt = 0.0;
         self.floor = review.usual_load();
         self.extra = self.extra.max(self.floor / 2.0).max(1.0);
         if self.since_wait < CURRENT {
@@ -466,7 +471,7 @@ impl FloodCap {
             return;
         }
         let is_delayed = review.pages.show_queue();
-        // Long polls need many slots, so they get a head start if only an isolation has capped them.
+        // Long polls need many slots, so they get a head start if only an isolation capped them.
         let may_be_honest = self.may_be_victim() && self.history == CapHistory::Untried;
         if may_be_honest && review.may_poll() && !is_delayed {
             self.extra = self.extra.max(review.pages.usual_load * review.share / 2.0);

@@ -24,7 +24,7 @@ pub(crate) struct FloodChanges {
 }
 
 impl FloodSlots {
-    /// Replaces all caps. Those that stay keep their names. Returns the changes since the last call.
+    /// Replaces all caps. Those that stay keep their names. Returns what has changed.
     pub(super) fn set(&mut self, caps: BTreeMap<KeyIndex, u32>) -> FloodChanges {
         let mut changes = FloodChanges::default();
         for capped in self.0.values_mut().filter(|capped| !capped.is_reported) {
