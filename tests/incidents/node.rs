@@ -219,8 +219,11 @@ impl Node {
     }
 
     pub(super) fn floods(&self) -> Vec<String> {
-        let floods = self.world.tables[0].1.groups[0].auto_limit().floods();
-        floods.names(self.world.unix_micros())
+        let floods = self.world.tables[0].1.groups[0]
+            .auto_limit()
+            .controller()
+            .floods();
+        floods.into_iter().flatten().collect()
     }
 
     /// Returns the counters from which the node reports its availability.

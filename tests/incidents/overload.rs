@@ -12,9 +12,10 @@ use crate::tests::world::load;
 enum Limit {
     Fixed,
     Adaptive,
+    /// It has had the time to learn what is usual.
+    SettledAdaptive,
 }
 
-const ATTACK: u64 = 4 * SECOND;
 const HOSTILE_USER: u8 = 250;
 
 fn page(rng: &mut SeededRng) -> Call {
@@ -36,15 +37,21 @@ fn assert_withstands(
 ) -> Node {
     let group = match limit {
         Limit::Fixed => backends(["requests_max = 4,".to_owned()]),
-        Limit::Adaptive => format!("requests_max = 'auto'\n{}", backends([String::new()])),
+        Limit::Adaptive | Limit::SettledAdaptive => {
+            format!("requests_max = 'auto'\n{}", backends([String::new()]))
+        }
     };
     let config = load(&site(0, "", &group));
     let mut node = Node::new(1, &config, &[4]);
     node.servers[0].borrow_mut().is_blocking = true;
-    let from = ATTACK + seconds * SECOND;
+    let attack = match limit {
+        Limit::Fixed | Limit::Adaptive => 4 * SECOND,
+        Limit::SettledAdaptive => 10 * SECOND,
+    };
+    let from = attack + seconds * SECOND;
     let end = from + 8 * SECOND;
     node.plan(4, 0..end, page);
-    node.plan(rate, ATTACK..end, |rng| Call {
+    node.plan(rate, attack..end, |rng| Call {
         user: HOSTILE_USER,
         ..hostile(page(rng))
     });
@@ -73,7 +80,8 @@ fn flood_of_a_costly_url_from_many_addresses_leaves_room() {
         ..call
     };
     assert_withstands(Limit::Fixed, 0, 8, costly);
-    let node = assert_withstands(Limit::Adaptive, 20, 8, costly);
+    assert_withstands(Limit::Adaptive, 20, 8, costly);
+    let node = assert_withstands(Limit::SettledAdaptive, 20, 8, costly);
     assert_eq!(node.floods(), ["/search"]);
 }
 

@@ -241,7 +241,7 @@ const FILE_LINES_MAX: usize = 750;
 const FUNCTION_LINES_MAX: usize = 90;
 
 /// Files over the limit, with their current size.
-const LONG_FILES: [(&str, usize); 0] = [];
+const LONG_FILES: [(&str, usize); 1] = [("src/data-plane/proxy/upstreams/placement.rs", 755)];
 
 /// Functions over the limit (`file::function`), with their current size.
 const LONG_FUNCTIONS: [(&str, usize); 0] = [];

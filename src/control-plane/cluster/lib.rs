@@ -46,7 +46,7 @@ pub use membership::{Membership, NodeSettings, PeerMessage};
 pub use messages::demand_message::DemandMessage;
 pub use messages::key_message::{GroupKeyReport, ShardKeyMessage};
 pub use messages::measurement::{
-    LimitMessage, Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,
+    Measurement, NodeStats, ReportedStats, SharedBackendStats, ZoneReport,
 };
 pub use messages::rate_message::{COUNTED_REQUESTS_MAX, RateMessageBacklog, RateMessagePacer};
 pub use messages::traffic_message::{Durations, TrafficMessage};

@@ -37,8 +37,6 @@ impl SelectionReason {
 pub enum WaitReason {
     /// The limit of `requests_max = "auto"`.
     AdaptiveLimit,
-    /// The cap of flood control on its client or URL.
-    FloodCap,
     /// A fixed `requests_max` of the group or a backend.
     RequestsMax,
     /// `connections_max` of the group or a backend.

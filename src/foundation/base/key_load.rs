@@ -11,7 +11,7 @@ pub const REPORTED_KEYS_MAX: usize = 32;
 pub const WHOLE_KEY_BYTES_MAX: usize = 80;
 
 /// Maximum number of [`DemandReport`]s about one group in a second.
-pub const DEMAND_REPORTS_MAX: usize = 14;
+pub const DEMAND_REPORTS_MAX: usize = 13;
 
 /// Number of counts that describe the requests in a [`DemandReport`].
 pub const DEMAND_COUNTS: usize = 9;
@@ -37,43 +37,45 @@ pub struct GroupKeys {
     pub keys: Vec<(Box<[u8]>, KeyUsage)>,
 }
 
-/// The requests to a URL class that a node has seen since its last report. It never includes what
-/// other nodes have reported, so the reports of all can be added up.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+/// What a node tells the others about the requests of a group, for its adaptive limit. It never
+/// includes what they have reported, so the reports of all can be added up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitReport {
+    /// Identifies the sender.
+    pub node: u64,
+    pub alert: LimitAlert,
+    pub flows: Vec<DemandReport>,
+}
+
+/// The requests of a node to one URL class. All counts are in thousandths.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DemandReport {
     /// Identifies the class; the same number on every node.
     pub url: u32,
     /// The counter of a client, or `None` for all clients without a report of their own.
     pub client: Option<u16>,
-    /// The node's verdict on that client, or else on the class.
-    #[serde(skip)]
-    pub verdict: Option<FloodVerdict>,
-    /// In thousandths: the requests that have arrived and ended, their seconds in the backends,
-    /// those that were judged, late, lost and left, and the responses with their seconds.
-    pub actual: [u32; DEMAND_COUNTS],
-    /// The counts that are usual for this node in as much time.
+    /// True if requests wait for the cap of that client, or else of the class.
+    pub is_held: bool,
+    /// The size of that cap; 0 if there is none.
+    pub cap: u32,
+    pub in_flight: u32,
+    /// Those of them that were sent before the last drain.
+    pub backlog: u32,
+    /// Since the last report: the requests that were sent and have ended, their seconds in the
+    /// backends, the prompt, late and lost ones, and the responses with their logarithmic times.
+    pub new: [u32; DEMAND_COUNTS],
+    /// The counts that are usual for this node in a second.
     pub usual: [u32; DEMAND_COUNTS],
 }
 
-/// A node's verdict on a client or URL class.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FloodVerdict {
-    /// The node is holding it back.
-    Flood,
-    /// An isolation has just cleared it.
-    Victim,
-}
-
-/// What the flood control of a node needs from the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FloodAlert {
+/// What the adaptive limit of a node needs from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LimitAlert {
     None,
-    /// It is losing clients or holding a flood back, and needs their reports.
+    /// It sees late requests or holds some back, and needs their reports.
     Trouble,
-    /// It has also just begun an isolation, which works only if all nodes take part.
-    Isolation,
-    /// It has yet to see whether an isolation helps, so the others must not give up.
-    Draining,
+    /// It has also just begun a drain, which works only if all nodes take part.
+    Drain,
 }
 
 impl KeyUsage {

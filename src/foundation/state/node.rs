@@ -415,28 +415,24 @@ pub struct GroupBacklog {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum LimitPhase {
-    /// Response times have kept rising and clients give up, but the group has no adaptive limit.
+    /// Response times have kept rising and clients give up, but no adaptive limit is in force.
     Behind,
-    /// One backend gets one request at a time, to find out whether that makes it quicker. The
-    /// others take the rest, so no request waits.
-    Testing,
-    /// Each backend gets one request at a time, until responses are quick again.
+    /// Each late URL gets one request at a time, until the backends have caught up.
     Draining,
-    /// Each backend gets as many requests as it responds to promptly.
+    /// Clients and URLs have caps, which grow while responses are prompt.
     Limiting,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema, PartialEq, Serialize)]
 pub struct GroupAutoLimit {
-    /// The most requests of this node that may be queued in the backends; none
-    /// while they keep up.
+    /// The sum of the caps for which requests wait, on all nodes; none while the backends keep up.
     pub limit: Option<u32>,
     /// The typical response time of the backends without a queue, once it is known.
     pub base_micros: Option<u64>,
-    /// How long the requests that started the limit had waited for a response.
+    /// How long clients wait for a response, while they are giving up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waited_micros: Option<u64>,
-    /// The number of clients and URL classes that flood control is holding back.
+    /// The number of clients and URL classes that are held back as floods.
     #[serde(default)]
     pub floods: u32,
     /// For each, the key or path of the first request that had to wait on this node, if any.

@@ -185,6 +185,8 @@ impl<'s> Story<'s> {
         self.await_attention("group search has an adaptive limit")?;
         // The backends first have to work off what they have received.
         self.sample(30, |request| is_of_others(request) && request.is_served)?;
+        // The cap of the flood is the last to grow.
+        self.sample(30, |request| is_of_flood(request) && request.is_served)?;
         self.await_attention("group search is overloaded")?;
         let during = self.sample(80, is_of_others)?;
         let flood = during.only(is_of_flood);

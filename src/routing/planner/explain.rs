@@ -274,8 +274,7 @@ pub fn explain(
         explanation.choice = Some(choice(group, protocol, &visible, now_micros));
         if protocol == Protocol::Http {
             let limit = handling::adaptive_limit(group, sketch, now_micros);
-            let cap = handling::flood_cap(group, sketch, now_micros);
-            explanation.handling.extend(limit.into_iter().chain(cap));
+            explanation.handling.extend(limit);
         }
     }
     if listener.config.protocol == Protocol::Http {

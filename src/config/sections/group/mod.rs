@@ -133,9 +133,9 @@ section! {
         ///
         /// With "auto", backends that fall behind get only as many requests as they respond to
         /// promptly. This adaptive concurrency limit starts when responses are late and clients
-        /// give up, and ends unless it makes them quicker. That check can delay requests for some
-        /// seconds, so read the page on overload first. By default, and with "none", there is no
-        /// limit.
+        /// give up, and ends unless it makes them quicker. That check holds requests back until
+        /// the backends have caught up, so read the page on overload first. By default, and with
+        /// "none", there is no limit.
         requests_max: Option<RequestsMax>, like "auto";
         /// Maximum idle connections to keep, per worker and backend; 0 keeps none.
         idle_connections_max: u32 = 1024, in 0..=1_000_000;

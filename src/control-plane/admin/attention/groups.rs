@@ -262,18 +262,10 @@ fn backlog(list: &mut AttentionList, group: &state::Group, backlog: &state::Grou
             Kind::GroupBehind,
             format!("{behind}, and clients give up"),
             match (&group.auto_limit, backlog.requests_max) {
-                (Some(_), _) => {
-                    "the adaptive limit starts when the next client gives up".to_owned()
-                }
+                (Some(_), _) => "the adaptive limit starts if the delay keeps growing".to_owned(),
                 (None, Some(max)) => format!("its requests_max of {max} may be too high; lower it"),
                 (None, None) => format!("to hold requests back in a fair queue: {}", set("auto")),
             },
-        ),
-        LimitPhase::Testing => (
-            Warning,
-            Kind::GroupBehind,
-            format!("{behind}; weir tests on one backend whether an adaptive limit would help"),
-            turn_off(),
         ),
         LimitPhase::Draining => (
             Warning,
@@ -290,7 +282,7 @@ fn backlog(list: &mut AttentionList, group: &state::Group, backlog: &state::Grou
                 (Some(size), 1..) => {
                     format!("group {name} has an adaptive limit of {size} requests, because {rise}")
                 }
-                _ => format!("group {name} has an adaptive limit from before the upgrade"),
+                _ => format!("group {name} has an adaptive limit from another node or process"),
             };
             (Notice, Kind::GroupLimited, text, turn_off())
         }

@@ -212,7 +212,7 @@ fn store(following: &Following, sources: &ApiContext) -> state::Store {
 }
 
 pub(super) fn group_state(group: &Group, health: &HealthHandle) -> state::Group {
-    let limit = group.auto_limit().status(group, unix_micros());
+    let limit = group.auto_limit().status(unix_micros());
     state::Group {
         name: group.name().to_string(),
         policy: Some(group.policy().kind().name().into()),

@@ -59,12 +59,12 @@ pub(super) fn auto_limit(group: &Group, limit: Option<LimitStatus>) -> Option<Gr
         Some(limit) => Some(limit.usual.as_micros() as u64),
         None => group.norm().usual_micros().map(|micros| micros as u64),
     };
-    let floods = group.auto_limit().floods();
+    let floods = group.auto_limit().controller().floods();
     Some(GroupAutoLimit {
         limit: limit.and_then(LimitStatus::enforced_size),
         base_micros,
-        floods: floods.held_back(unix_micros()) as u32,
-        flood_names: floods.names(unix_micros()),
-        waited_micros: limit.map(|limit| limit.patience.as_micros() as u64),
+        floods: floods.len() as u32,
+        flood_names: floods.into_iter().flatten().collect(),
+        waited_micros: limit.and_then(|limit| Some(limit.patience?.as_micros() as u64)),
     })
 }

@@ -1,7 +1,7 @@
 //! Tests the replication of facts over a network that loses and reorders messages.
 
 use proptest::prelude::*;
-use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport, FloodAlert};
+use weir_base::key_load::{DEMAND_REPORTS_MAX, DemandReport, LimitAlert, LimitReport};
 
 use super::message::PAGE_BYTES_MAX;
 use super::*;
@@ -112,12 +112,12 @@ fn measurements_of_the_largest_size_are_all_sent_at_once() {
 fn measurements_that_the_previous_release_rejects_have_pages_of_their_own() {
     let mut table = FactTable::default();
     let demand = |key| {
-        let reports = vec![DemandReport::default(); DEMAND_REPORTS_MAX / 2];
-        Measurement::Demand(DemandMessage {
-            alert: FloodAlert::Trouble,
-            key,
-            reports,
-        })
+        let report = LimitReport {
+            node: 1,
+            alert: LimitAlert::Trouble,
+            flows: vec![DemandReport::default(); DEMAND_REPORTS_MAX / 2],
+        };
+        Measurement::Demand(DemandMessage { key, report })
     };
     let node = Measurement::Node(NodeStats::default());
     let traffic = Measurement::Traffic(Box::default());

@@ -108,38 +108,6 @@ impl From<SharedBackendStats> for ZoneReport {
     }
 }
 
-/// A node's report that it needs the adaptive limit of a group. It travels like a [`ZoneReport`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LimitMessage {
-    /// Identifies the group.
-    pub key: u64,
-    /// True if the limit has made the responses quick, and they still are.
-    pub is_proved: bool,
-    /// How long its clients waited before they gave up.
-    pub patience_micros: u32,
-}
-
-impl From<LimitMessage> for SharedBackendStats {
-    fn from(message: LimitMessage) -> SharedBackendStats {
-        SharedBackendStats {
-            key: message.key,
-            responses: message.is_proved.into(),
-            latency_micros: message.patience_micros,
-            ..SharedBackendStats::default()
-        }
-    }
-}
-
-impl From<SharedBackendStats> for LimitMessage {
-    fn from(record: SharedBackendStats) -> LimitMessage {
-        LimitMessage {
-            key: record.key,
-            is_proved: record.responses > 0,
-            patience_micros: record.latency_micros,
-        }
-    }
-}
-
 const UNKNOWN: u16 = u16::MAX;
 
 impl Measurement {

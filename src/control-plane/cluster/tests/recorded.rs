@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use weir_base::counted_request::CountedRequest;
 use weir_base::epoch::Epoch;
-use weir_base::key_load::{DemandReport, FloodAlert, FloodVerdict, GroupKeys, KeyUsage};
+use weir_base::key_load::{DemandReport, GroupKeys, KeyUsage, LimitAlert, LimitReport};
 use weir_fixtures::recorded::Recording;
 
 use crate::facts::{Fact, FactMessage};
@@ -48,7 +48,7 @@ fn recorded_datagrams_are_read_and_written_alike() {
             let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
             let datagram: Vec<u8> = (0..digits.len()).step_by(2).map(byte).collect();
             assert_eq!(receiver.handle(&datagram, Moment::ZERO), Ok(()), "{name}");
-            // Nodes no longer exchange the adaptive limit.
+            // Nodes no longer send these messages about the adaptive limit.
             if name == JOIN || name.starts_with("limit-") {
                 continue;
             }
@@ -228,19 +228,22 @@ fn facts<F: Fact>(
 }
 
 fn demand() -> (u64, Option<Measurement>) {
-    let report = |client| DemandReport {
+    let flow = |client| DemandReport {
         url: 2,
         client,
-        verdict: Some(FloodVerdict::Flood),
-        actual: [3, 4, 5, 6, 7, 8, 9, 10, 11],
+        is_held: true,
+        cap: 21,
+        in_flight: 22,
+        backlog: 23,
+        new: [3, 4, 5, 6, 7, 8, 9, 10, 11],
         usual: [12, 13, 14, 15, 16, 17, 18, 19, 20],
     };
-    let reports = vec![report(Some(11)), report(None)];
-    let message = DemandMessage {
-        key: 1,
-        alert: FloodAlert::Trouble,
-        reports,
+    let report = LimitReport {
+        node: 24,
+        alert: LimitAlert::Trouble,
+        flows: vec![flow(Some(11)), flow(None)],
     };
+    let message = DemandMessage { key: 1, report };
     (message.key, Some(Measurement::Demand(message)))
 }
 

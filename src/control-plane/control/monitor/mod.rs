@@ -202,10 +202,7 @@ impl Monitor {
             .map(|zone| Measurement::Backend(zone.into()))
             .collect();
         if !is_alone {
-            let of_limits = limits.messages(unix_micros()).into_iter();
-            let records = of_limits.map(|limit| Measurement::Backend(limit.into()));
-            exchange.unsent.extend(records);
-            let demands = limits.demands(unix_micros()).into_iter();
+            let demands = limits.messages(me, unix_micros()).into_iter();
             exchange.unsent.extend(demands.map(Measurement::Demand));
         }
         exchange.plan(book, measuring, now);
@@ -275,13 +272,12 @@ impl Monitor {
                 Measurement::Node(figures) => state.book.see(node, figures, now),
                 Measurement::Traffic(report) => state.traffic.record(node, *report, now),
                 Measurement::ShardKeys(message) => self.0.shard_keys.receive(node, message),
-                Measurement::Demand(message) => state.limits.add_demand(&message, unix_micros()),
+                Measurement::Demand(message) => state.limits.receive(message, unix_micros()),
                 Measurement::Backend(figures) => {
                     if state.book.record(node, figures, now) {
                         state.exchange.heard.insert(figures.key);
                     } else {
                         state.zones.record(node, figures.into(), now);
-                        state.limits.receive(figures.into(), unix_micros());
                     }
                 }
                 Measurement::Heartbeat { json, .. } => heartbeats.push(json),

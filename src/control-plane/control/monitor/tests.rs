@@ -8,7 +8,7 @@ use weir_balance::backends::queue::claim::Claim;
 use weir_balance::route::site::{EndedRequest, RoutePosition};
 use weir_base::epoch::Epoch;
 use weir_base::id::WorkerId;
-use weir_base::key_load::FloodAlert;
+use weir_base::key_load::{LimitAlert, LimitReport};
 use weir_cluster::NodeStats;
 use weir_cluster::facts::Fact as _;
 use weir_config::Priority;
@@ -199,61 +199,67 @@ async fn measurements_of_a_thousand_backends_stay_within_one_budget_in_any_clust
 }
 
 #[tokio::test]
-async fn adaptive_limit_stays_while_another_node_needs_it_for_the_same_group() {
+async fn drain_spreads_to_the_same_group_on_another_node() {
+    let (sender, draining) = node_with_adaptive_limit();
+    let (receiver, table) = node_with_adaptive_limit();
+    let (_, unheard) = node_with_adaptive_limit();
     let now = unix_micros();
-    let [(sender, _), (receiver, table), (_, unheard)] = [0, 4, 4].map(|age| {
-        let monitor = new_monitor();
-        let table = table_with("requests_max = 'auto'\nbackends = ['10.0.0.1:80']");
-        monitor.adopt(&table);
-        let group = &table.groups[0];
-        let (usual, began) = (Duration::from_millis(50), now - age * 1_000_000);
-        group.auto_limit().resume(group, 4, usual, 1, began);
-        (monitor, table)
-    });
-    let other = Measurement::Node(NodeStats::default());
-    sender.record(&peer(0), [other].into_iter());
+    alert(&draining, LimitAlert::Drain, now - 500_000);
     sender.measure();
     receiver.record(&peer(1), sender.measurements(1).into_iter());
     let is_limited = |table: &Table, seconds: u64| {
-        let group = &table.groups[0];
-        let status = group.auto_limit().status(group, now + seconds * 1_000_000);
-        status.is_some()
+        let limit = table.groups[0].auto_limit();
+        limit.status(unix_micros() + seconds * 1_000_000).is_some()
     };
-    assert!(is_limited(&table, 2) && !is_limited(&unheard, 2));
+    assert!(is_limited(&table, 1) && !is_limited(&unheard, 1));
     assert!(!is_limited(&table, 600));
 }
 
 #[tokio::test]
-async fn requests_are_reported_once_to_an_alert_node_beside_the_need_for_a_limit() {
-    let monitor = new_monitor();
-    let table = table_with("requests_max = 'auto'\nbackends = ['10.0.0.1:80']");
-    monitor.adopt(&table);
-    let (group, now_micros) = (&table.groups[0], unix_micros());
-    let usual = Duration::from_millis(50);
-    group.auto_limit().resume(group, 4, usual, 1, now_micros);
+async fn requests_are_reported_once_to_a_node_in_trouble() {
+    let (monitor, table) = node_with_adaptive_limit();
+    let now = unix_micros();
     let mut claim = HeldClaim::new(Claim::from_hash(7, Priority::Normal).with_class(0.into()));
-    claim.begin_wait(group, true, now_micros - 500_000);
-    group
-        .auto_limit()
-        .floods()
-        .add_reports(&[], FloodAlert::Trouble, now_micros);
-    let other = Measurement::Node(NodeStats::default());
-    monitor.record(&peer(0), [other].into_iter());
-    for expected in [&[Some(7)][..], &[]] {
+    claim.note_sent(&table.groups[0], now - 500_000);
+    let reported_clients = || {
         monitor.measure();
         let sent = monitor.measurements(1);
         let keys: BTreeSet<u64> = sent.iter().map(Measurement::key).collect();
         assert_eq!(keys.len(), sent.len(), "one would replace another");
-        let reports = sent.into_iter().flat_map(|one| match one {
-            Measurement::Demand(message) => message.reports,
+        let flows = sent.into_iter().flat_map(|measurement| match measurement {
+            Measurement::Demand(message) => message.report.flows,
             _ => Vec::new(),
         });
-        let clients: Vec<_> = reports
-            .filter(|one| one.actual[0] > 0)
-            .map(|one| one.client)
-            .collect();
-        assert_eq!(clients, expected);
-    }
+        flows
+            .filter(|flow| flow.new[0] > 0)
+            .map(|flow| flow.client)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(reported_clients(), []);
+    alert(&table, LimitAlert::Trouble, now);
+    assert_eq!(reported_clients(), [Some(7)]);
+    assert_eq!(reported_clients(), []);
+}
+
+/// Returns the monitor and the table of a node that has heard from another.
+fn node_with_adaptive_limit() -> (Monitor, Arc<Table>) {
+    let monitor = new_monitor();
+    let table = table_with("requests_max = 'auto'\nbackends = ['10.0.0.1:80']");
+    monitor.adopt(&table);
+    let other = Measurement::Node(NodeStats::default());
+    monitor.record(&peer(0), [other].into_iter());
+    (monitor, table)
+}
+
+/// Passes the alert of another node to the adaptive limit of the first group.
+fn alert(table: &Table, alert: LimitAlert, now_micros: u64) {
+    let report = LimitReport {
+        node: 1,
+        alert,
+        flows: Vec::new(),
+    };
+    let controller = table.groups[0].auto_limit().controller();
+    controller.receive(report, now_micros);
 }
 
 /// Returns the monitor and the table of a node in one of two zones, which has had these requests.

@@ -234,7 +234,10 @@ mod tests {
                 let message: UpgradeMessage = serde_json::from_str(&recorded.to_string())
                     .unwrap_or_else(|error| panic!("{kind}: {error}"));
                 let written = serde_json::to_value(message).unwrap();
-                recording.assert_none(file, changed_values("", recorded, &written));
+                let mut changes = changed_values("", recorded, &written);
+                // An adaptive limit of weir 0.10 is not continued, and it does without this field.
+                changes.retain(|change| change != ".Yours.limits.automatic is gone");
+                recording.assert_none(file, changes);
             }
         }
     }

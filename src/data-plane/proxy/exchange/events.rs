@@ -458,6 +458,9 @@ impl Exchange {
         if self.request.is_held_up && (!is_held_up || progress == Progress::Request) {
             self.attempts.placement.resume_sending(now);
         }
+        if !is_held_up && !self.has_request() {
+            self.attempts.placement.note_uploading();
+        }
         self.request.is_held_up = is_held_up;
     }
 

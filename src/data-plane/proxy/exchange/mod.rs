@@ -230,6 +230,10 @@ impl Exchange {
         &self.attempts.placement
     }
 
+    pub(super) fn placement_mut(&mut self) -> &mut Placement {
+        &mut self.attempts.placement
+    }
+
     /// Hands its placement over, and keeps an empty one with the same table.
     pub(super) fn take_placement(&mut self) -> Placement {
         self.attempts.placement.take()

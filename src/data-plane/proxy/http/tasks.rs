@@ -496,7 +496,9 @@ impl Http {
             && outlives_client(exchange)
         {
             let uploaded = exchange.summary().times.uploaded;
-            exchange.placement().give_up(uploaded, cx.conns.clock.now);
+            exchange
+                .placement_mut()
+                .give_up(uploaded, cx.conns.clock.now);
         }
     }
 

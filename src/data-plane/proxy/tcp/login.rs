@@ -27,6 +27,7 @@ pub(super) fn begin<D: Driver>(relay: &mut Relay, cx: &WorkerContext<D>) {
         let now = cx.conns.clock.now.unix_micros();
         let profile = relay.placement.attempts().profile();
         startup.login = profile.map(|profile| LoginProgress::begin(profile, now));
+        relay.placement.note_sent(cx.conns.clock.now);
     }
 }
 
@@ -81,6 +82,6 @@ pub(super) fn due(relay: &mut Relay) {
 pub(super) fn client_left<D: Driver>(relay: &mut Relay, cx: &WorkerContext<D>) {
     if let (Some(login), Some(target)) = (relay.origin.login_mut(), relay.placement.login_target())
     {
-        login.client_left(&target, cx.conns.clock.now.unix_micros());
+        login.client_left(target, cx.conns.clock.now.unix_micros());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 
 use weir_fixtures::simulated::SeededRng;
@@ -164,6 +164,11 @@ impl Client {
         opened.talk.acts = acts.into();
         drop(opened);
         client
+    }
+
+    /// Sets its address, before the worker has accepted it.
+    pub(super) fn set_ip(&self, network: &mut Network, ip: IpAddr) {
+        network.links[self.link].address.set_ip(ip);
     }
 
     /// Appends to the script.

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use crate::tests::auto_limit::{AUTO_WITH_ONE_CLIENT, cap_the_only_client};
 use crate::tests::peers::{Act, Service};
 use crate::tests::rule::Rule;
 use crate::tests::site::{Caller, WEB, millis};
@@ -58,12 +59,8 @@ fn backend_that_is_slow_but_not_full_loses_no_client() {
 
 #[test]
 fn client_that_sends_no_password_soon_loses_its_slot() {
-    let mut storm = Storm::new(LoginKind::Postgresql, AUTO, |_| 60_000_000);
-    let group = &storm.world.tables[0].1.groups[0];
-    let now = storm.world.unix_micros();
-    group
-        .auto_limit()
-        .resume(group, 1, millis(50), u64::MAX, now);
+    let mut storm = Storm::new(LoginKind::Postgresql, AUTO_WITH_ONE_CLIENT, |_| 60_000_000);
+    cap_the_only_client(&storm.world);
     let clients = [(); 2].map(|()| storm.connect());
     let challenged = || {
         clients

@@ -5,6 +5,7 @@ use weir_base::decision::WaitReason;
 use weir_telemetry::access_log::AccessRecord;
 use weir_telemetry::access_log::frame::RecordReader;
 
+use crate::tests::auto_limit::{AUTO_WITH_ONE_CLIENT, cap_the_only_client};
 use crate::tests::peers::{Act, Service};
 use crate::tests::rule::Fate;
 use crate::tests::site::{Caller, WEB, millis, reply, request, send, site};
@@ -73,11 +74,8 @@ fn wait_is_logged_if_the_client_leaves_or_is_rejected() {
 
 #[test]
 fn adaptive_limit_is_the_reason_while_it_is_in_force() {
-    let mut logged = LoggedSite::new(&site(1, "", "requests_max = 'auto'"));
-    let group = &logged.world.tables[0].1.groups[0];
-    let now = logged.world.unix_micros();
-    let usual = std::time::Duration::from_millis(300);
-    group.auto_limit().resume(group, 1, usual, u64::MAX, now);
+    let mut logged = LoggedSite::new(&site(1, "", AUTO_WITH_ONE_CLIENT));
+    cap_the_only_client(&logged.world);
     let _clients = [logged.begin(), logged.begin()];
     assert_eq!(logged.waits()[1], (200, 3, Some(WaitReason::AdaptiveLimit)));
 }

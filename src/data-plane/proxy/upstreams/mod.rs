@@ -742,10 +742,11 @@ impl Upstreams {
         key: Key,
         bytes: &[u8],
     ) {
-        // A client can ask for an interim response, which comes before the work.
+        // A client can ask for an interim response, which comes before the work. No response
+        // follows a 101 (Switching Protocols).
         let is_interim = bytes
             .get("HTTP/1.1".len()..)
-            .is_some_and(|rest| rest.starts_with(b" 1"));
+            .is_some_and(|rest| rest.starts_with(b" 1") && !rest.starts_with(b" 101"));
         let now = conns.clock.now.unix_micros();
         if is_interim
             || self

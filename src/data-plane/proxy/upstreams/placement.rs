@@ -13,7 +13,7 @@ use weir_balance::backends::limit::LimitReached;
 use weir_balance::backends::prefix::text::MarkedText;
 use weir_balance::backends::queue::claim::{Claim, UrlName};
 use weir_balance::backends::queue::{
-    InFlightGuard, SubqueueId, Ticket, TicketRequest, Waiter, WaiterNeeds, Wakeups,
+    InFlightGuard, SubqueueId, Ticket, TicketRequest, Waiter, Wakeups,
 };
 use weir_balance::backends::shared_limits::{self, SLOTS_MOVE_WITHIN};
 use weir_balance::backends::wait_reason;
@@ -25,7 +25,7 @@ use weir_base::cold::unlikely;
 use weir_base::decision::{SelectionReason, WaitReason};
 use weir_base::epoch::Epoch;
 use weir_base::fault::Fault;
-use weir_base::id::{BackendIndex, GroupIndex, WorkerId};
+use weir_base::id::{BackendIndex, BackendSlot, GroupIndex, WorkerId};
 use weir_base::slab::Key;
 use weir_base::time::ticks::Timeout;
 use weir_config::{Priority, QueueOrder};
@@ -482,7 +482,7 @@ impl Placement {
         })
     }
 
-    /// Records for flood control that a request is being sent.
+    /// Records for the adaptive limit that a request or a login is being sent.
     #[inline(always)]
     pub(crate) fn note_sent(&mut self, now: LoopTime) {
         if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
@@ -494,13 +494,12 @@ impl Placement {
     /// one, as a long connection.
     #[inline(always)]
     pub(crate) fn begin_attempt(&mut self, attempt: SentAttempt, worker: WorkerId) {
-        let backend = attempt.backend();
         self.attempt = Some(attempt);
         if unlikely(self.attempts.is_long()) {
             self.count_as_long(worker);
         }
         if let (Some(held), Some(group)) = (held_claim(&mut self.rare), self.group) {
-            held.count_in_flight(self.table.group(group), backend, self.attempts.profile());
+            held.count_in_flight(self.table.group(group), self.attempts.profile());
         }
     }
 
@@ -536,6 +535,16 @@ impl Placement {
         if let Some((group, attempt)) = self.attempt_in_group_mut() {
             attempt.guard.await_response(group, now.unix_micros());
         }
+        if let Some(held) = held_claim(&mut self.rare) {
+            held.await_response(now.unix_micros());
+        }
+    }
+
+    /// Records that the backend waits for more of the request.
+    pub(crate) fn note_uploading(&mut self) {
+        if let Some(held) = held_claim(&mut self.rare) {
+            held.note_uploading();
+        }
     }
 
     /// Records that an incomplete request, which has waited for the backend, has moved on.
@@ -543,6 +552,7 @@ impl Placement {
         if let Some((group, attempt)) = self.attempt_in_group_mut() {
             attempt.guard.resume_sending(group, now.unix_micros());
         }
+        self.note_uploading();
     }
 
     /// Records that the response to the attempt has begun. The time until `uploaded` is not
@@ -644,10 +654,9 @@ impl Placement {
     }
 
     pub(crate) fn set_claim(&mut self, claim: Claim) {
-        let claim = self
-            .attempts
-            .profile()
-            .map_or(claim, |profile| claim.with_class(profile.class));
+        let claim = self.group().map_or(claim, |group| {
+            claim.classified(group, self.attempts.profile())
+        });
         self.rare.get_or_insert_default().claim = Some(HeldClaim::new(claim));
     }
 
@@ -678,12 +687,15 @@ impl Placement {
     }
 
     /// Records that the response to the attempt in flight is no longer awaited.
-    pub(crate) fn give_up(&self, uploaded: u64, now: LoopTime) {
+    pub(crate) fn give_up(&mut self, uploaded: u64, now: LoopTime) {
         if let Some((group, attempt)) = self.attempt_in_group()
             && attempt.upstream.is_some()
         {
             let micros = now.micros.saturating_sub(attempt.sent_micros.max(uploaded));
             attempt.guard.given_up(group, micros, now.unix_micros());
+            if let Some(held) = held_claim(&mut self.rare) {
+                held.abandon(now.unix_micros());
+            }
         }
     }
 
@@ -758,7 +770,7 @@ impl Placement {
         match queue.waiting.enter(request, wakeups, total) {
             Ok(ticket) => {
                 if let Some(held) = held_claim(&mut self.rare) {
-                    held.begin_wait(group, url.is_some(), now_micros);
+                    held.stop_counting();
                 }
                 self.attempts.wait();
                 Ok(ticket)
@@ -779,26 +791,21 @@ impl Placement {
             needs_new_connection,
             worker: group.transport().http2.map(|_| worker),
             backend: self.attempts.awaited_backend(group, &self.affinity),
-            is_throttled: group.throttles(self.attempts.profile()),
         }
     }
 
-    /// Gives back the permit of its group, because it stays in the queue. Returns what it waits
-    /// for.
-    pub(crate) fn wait_again(&mut self) -> WaiterNeeds {
+    /// Gives back the permit of its group, because it stays in the queue. Returns the backend that
+    /// it waits for, if no other will do.
+    pub(crate) fn wait_again(&mut self) -> Option<BackendSlot> {
         self.attempts.wait();
-        self.group()
-            .map_or_else(WaiterNeeds::default, |group| WaiterNeeds {
-                backend: self.attempts.awaited_backend(group, &self.affinity),
-                is_throttled: group.throttles(self.attempts.profile()),
-            })
+        self.attempts.awaited_backend(self.group()?, &self.affinity)
     }
 
     /// Returns why it has entered the queue of its group.
     pub(crate) fn wait_reason(&self) -> WaitReason {
         self.group().map_or(WaitReason::Backlog, |group| {
             let awaited = self.attempts.awaited_backend(group, &self.affinity);
-            wait_reason::find(group, self.attempts.profile(), self.claim(), awaited)
+            wait_reason::find(group, self.claim(), awaited)
         })
     }
 

@@ -157,8 +157,12 @@ impl<D: Driver> Worker<D> {
         if self.data_plane.cx.upstreams.wakeups.are_expected() {
             // Waiting requests and clients may use new backends and higher limits.
             let groups = table.changed_groups(before);
-            let groups = groups.filter_map(|change| change.after);
-            groups.for_each(|group| group.queue().waiting.open());
+            for group in groups.filter_map(|change| change.after) {
+                if !group.has_auto_limit() {
+                    group.auto_limit().turn_off();
+                }
+                group.queue().waiting.open();
+            }
             let listeners = table.listeners.iter().flatten();
             listeners.for_each(|listener| listener.clients.gate.queue().open());
         }

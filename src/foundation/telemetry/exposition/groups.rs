@@ -49,13 +49,13 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
         Counter "weir_group_queue_rejected_total" =>
             counts(page, groups, "priority", |facts| &facts.rejected);
         /// 1 while the backends of the group fall behind, by what the adaptive limit does about it:
-        /// behind (nothing), testing, draining or limiting. Absent while they keep up.
+        /// behind (nothing), draining or limiting. Absent while they keep up.
         Gauge "weir_group_backlog" => for facts in groups {
             if let Some(backlog) = &facts.group.backlog {
                 page.sample_by(&group_labels(facts), "phase", backlog.phase.into(), 1);
             }
         };
-        /// The most requests of this node that the adaptive limit lets queue in the backends. While
+        /// The sum of the caps of the adaptive limit for which requests wait, on all nodes. While
         /// there is none, it is 0 with requests_max = "auto", and absent otherwise.
         Gauge "weir_group_auto_limit" => values(page, groups, |facts| {
             Some(facts.group.auto_limit.as_ref()?.limit.map_or(0, u64::from))
@@ -67,7 +67,7 @@ pub(super) fn groups(page: &mut MetricsWriter, groups: &[GroupFacts]) {
                 page.seconds(&group_labels(facts), micros);
             }
         };
-        /// The clients and URL classes that flood control holds back, with requests_max = "auto".
+        /// The clients and URL classes that are held back as floods, with requests_max = "auto".
         Gauge "weir_group_floods" => values(page, groups, |facts| {
             Some(u64::from(facts.group.auto_limit.as_ref()?.floods))
         });

@@ -12,7 +12,7 @@
 //!
 //! 1. the circuit breaker of the group, once, and again after waiting in the queue;
 //! 2. for a retry: the number of retries;
-//! 3. the choice, within the adaptive limit: the backend the client sticks to, else the pick of
+//! 3. the choice: the backend the client sticks to, else the pick of
 //!    the policy. Both pass over backends that were tried, or are unavailable or ejected.
 //!    The policy also passes over full ones. A backend that has failed is tried again only if it
 //!    has the client's session, or if the group has no other;
@@ -35,7 +35,7 @@ use weir_base::decision::SelectionReason;
 use weir_base::fault::Fault;
 use weir_base::id::{BackendIndex, BackendSlot, GroupSlot, WorkerId};
 
-use self::choice::{by_long_connections, by_policy, within_windows};
+use self::choice::{by_long_connections, by_policy};
 pub use self::guard::{AbandonedWork, AttemptGuard, HeldClaim};
 pub use self::login::{LoginProgress, LoginTarget};
 pub(crate) use self::resets::Substitute;
@@ -202,8 +202,6 @@ struct FurtherAttempts {
     /// True if this node could not connect for lack of a local resource, such as ports.
     lacking: bool,
     purpose: AttemptPurpose,
-    /// The backend at which the adaptive limit has held back the last attempt.
-    awaited: Option<BackendSlot>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -227,7 +225,7 @@ impl Attempts {
         local: &mut LocalGroup,
     ) -> Result<Attempt, Fault> {
         let filter = EjectionFilter::new(request, self.profile);
-        if unlikely(self.is_long || filter.is_some() || request.group.throttles(self.profile)) {
+        if unlikely(self.is_long || filter.is_some()) {
             return self.next_filtered(request, local, filter.as_ref());
         }
         self.next_with(request, local, |kind, tried, local| {
@@ -247,22 +245,10 @@ impl Attempts {
         } else {
             by_policy
         };
-        let throttled = self
-            .profile
-            .filter(|profile| request.group.throttles(Some(*profile)));
         let mut purpose = self.purpose();
-        let mut awaited = None;
         let attempt = self.next_with(request, local, |kind, tried, local| {
-            let mut pick = |excluded: Option<Exclusion<'_>>| {
-                let mut choose =
-                    |excluded: Option<Exclusion<'_>>| choose(request, local, tried, excluded, kind);
-                match throttled {
-                    Some(profile) => {
-                        within_windows(request, profile.class, excluded, &mut awaited, &mut choose)
-                    }
-                    None => choose(excluded),
-                }
-            };
+            let mut pick =
+                |excluded: Option<Exclusion<'_>>| choose(request, local, tried, excluded, kind);
             let is_first = kind == Kind::First;
             let (index, found) = match filter {
                 Some(filter) => filter.choose(is_first, pick)?,
@@ -273,9 +259,8 @@ impl Attempts {
             }
             Ok(index)
         });
-        if purpose != self.purpose() || awaited.is_some() || self.more.is_some() {
-            let more = self.more.get_or_insert_default();
-            (more.purpose, more.awaited) = (purpose, awaited);
+        if purpose != self.purpose() {
+            self.more.get_or_insert_default().purpose = purpose;
         }
         attempt
     }
@@ -637,11 +622,6 @@ impl Attempts {
     #[cold]
     #[must_use]
     pub fn awaited_backend(&self, group: &Group, affinity: &Affinity) -> Option<BackendSlot> {
-        if let Some(awaited) = self.more.as_ref().and_then(|more| more.awaited)
-            && group.throttles(self.profile)
-        {
-            return Some(awaited);
-        }
         let tried = self
             .more
             .as_ref()

@@ -9,7 +9,6 @@ pub mod auto_limit;
 pub mod availability;
 pub mod breaker;
 pub mod connection_settings;
-pub mod floods;
 pub mod judgement;
 pub mod limit;
 pub mod load;

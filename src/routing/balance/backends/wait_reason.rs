@@ -6,7 +6,6 @@
 use weir_base::decision::WaitReason;
 use weir_base::id::BackendSlot;
 
-use super::judgement::RequestProfile;
 use super::limit::{LimitCounter, Limited};
 use super::queue::claim::Claim;
 use crate::table::{Backend, Group};
@@ -21,19 +20,11 @@ struct FreeSlots {
 /// Returns why a request has to wait. `awaited` is its backend, if no other will do.
 #[cold]
 #[must_use]
-pub fn find(
-    group: &Group,
-    profile: Option<RequestProfile>,
-    claim: Option<Claim>,
-    awaited: Option<BackendSlot>,
-) -> WaitReason {
+pub fn find(group: &Group, claim: Option<Claim>, awaited: Option<BackendSlot>) -> WaitReason {
     if group.standing().awaits_checks() {
         return WaitReason::FirstChecks;
     }
-    if claim.is_some_and(|claim| group.queue().waiting.waits_for_flood_cap(&claim)) {
-        return WaitReason::FloodCap;
-    }
-    if group.throttles(profile) {
+    if claim.is_some_and(|claim| group.queue().waiting.waits_for_adaptive_cap(&claim)) {
         return WaitReason::AdaptiveLimit;
     }
     let at_backends = match awaited {
@@ -111,12 +102,12 @@ mod tests {
     use crate::backends::policy::tests::changed;
 
     #[test]
-    fn flood_cap_is_the_reason_only_for_the_client_that_has_reached_it() {
+    fn adaptive_limit_is_the_reason_only_for_the_client_that_has_reached_its_cap() {
         let group = changed(PolicyKind::RoundRobin, &[1], |_, _| {});
         let [flood, other] = [1, 2].map(|id| Claim::from_hash(id << 32 | id, Priority::Normal));
         let caps = BTreeMap::from([(flood.key(), 0), (other.key(), 1)]);
-        group.queue().waiting.set_flood_caps(caps);
-        let reasons = [flood, other].map(|claim| find(&group, None, Some(claim), None));
-        assert_eq!(reasons, [WaitReason::FloodCap, WaitReason::Backlog]);
+        group.queue().waiting.set_adaptive_caps(caps);
+        let reasons = [flood, other].map(|claim| find(&group, Some(claim), None));
+        assert_eq!(reasons, [WaitReason::AdaptiveLimit, WaitReason::Backlog]);
     }
 }

@@ -63,33 +63,9 @@ pub(super) fn adaptive_limit(
     request: &impl RequestView,
     now_micros: u64,
 ) -> Option<String> {
-    let status = group.auto_limit().status(group, now_micros)?;
-    let class = group
-        .history()
-        .classify(without_port(request.host()), request.path(), now_micros);
-    let waiting = group.queue().waiting();
-    let effect = match status.phase {
-        LimitPhase::Behind => "off, although the backends are falling behind".to_owned(),
-        LimitPhase::Testing => "being tested on one backend; no request waits".to_owned(),
-        LimitPhase::Draining | LimitPhase::Limiting if !status.applies_to(class) => {
-            "does not apply to this URL, which is not late".to_owned()
-        }
-        LimitPhase::Draining => {
-            format!("one request for each backend until they catch up; {waiting} requests wait")
-        }
-        LimitPhase::Limiting => format!("{} requests; {waiting} requests wait", status.size),
-    };
-    Some(format!("adaptive limit: {effect}"))
-}
-
-/// Returns the cap that flood control has for the client or the URL of a request now.
-pub(super) fn flood_cap(
-    group: &Group,
-    request: &impl RequestView,
-    now_micros: u64,
-) -> Option<String> {
-    if !group.has_auto_limit() {
-        return None;
+    let status = group.auto_limit().status(now_micros)?;
+    if status.phase == LimitPhase::Behind {
+        return Some("adaptive limit: off, although the backends are falling behind".to_owned());
     }
     let class = group
         .history()
@@ -98,10 +74,17 @@ pub(super) fn flood_cap(
         .queue()
         .fairness
         .claim_of_request(request, Priority::Normal);
-    let size = group.auto_limit().floods().cap(&claim, class, now_micros)?;
-    Some(format!(
-        "flood control: this client or URL may have {size:.1} requests in flight"
-    ))
+    let waiting = group.queue().waiting();
+    let effect = match group.auto_limit().controller().cap(&claim, class) {
+        None => "does not apply to this client or URL".to_owned(),
+        Some(_) if status.phase == LimitPhase::Draining => {
+            format!("holds this request back until the backends catch up; {waiting} requests wait")
+        }
+        Some(size) => {
+            format!("{size:.1} requests in flight for this client or URL; {waiting} requests wait")
+        }
+    };
+    Some(format!("adaptive limit: {effect}"))
 }
 
 /// Returns how this node divides the requests of a group among its zones.

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use weir_balance::backends::attempt::{Affinity, HeldClaim};
 use weir_balance::backends::queue::claim::{Claim, UrlName};
-use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter, WaiterNeeds};
+use weir_balance::backends::queue::{SubqueueId, TicketRequest, Waiter};
 use weir_balance::table::Group;
 use weir_base::fault::Fault;
 use weir_base::slab::Key;
@@ -22,9 +22,7 @@ impl Request {
         let client = Ipv4Addr::from_bits(self.key as u32).into();
         let fairness = &group.queue().fairness;
         let claim = fairness.claim_of_client(Some(client), Priority::Normal);
-        self.attempts
-            .profile()
-            .map_or(claim, |profile| claim.with_class(profile.class))
+        claim.classified(group, self.attempts.profile())
     }
 
     pub(super) fn affinity(&self) -> Affinity {
@@ -37,7 +35,6 @@ impl Request {
     fn subqueue(&self, group: &Group) -> SubqueueId {
         SubqueueId {
             backend: self.attempts.awaited_backend(group, &self.affinity()),
-            is_throttled: group.throttles(self.attempts.profile()),
             ..SubqueueId::new(group.slot())
         }
     }
@@ -79,8 +76,7 @@ impl World<'_> {
             return self.over(id, Some(Failed::Full));
         };
         request.ticket = Some(ticket);
-        let held = request.claim.insert(HeldClaim::new(ticket_request.claim));
-        held.begin_wait(group, true, now_micros);
+        request.claim = Some(HeldClaim::new(ticket_request.claim));
         request.attempts.wait();
         let end = self.now + timeout;
         self.events.add(end, Event::WaitEnds(id, request.number));
@@ -135,20 +131,12 @@ impl World<'_> {
         let groups = self.balancers.iter().map(|balancer| balancer.group());
         let groups = groups.filter(|group| group.has_auto_limit()).enumerate();
         for (sender, group) in groups.clone() {
-            let limit = group.auto_limit();
-            let report = limit.report(now_micros);
-            let floods = limit.floods();
-            let demand = floods
-                .must_report(now_micros)
-                .then(|| floods.take_reports());
-            let alert = floods.alert();
-            for (_, other) in groups.clone().filter(|(at, _)| *at != sender) {
-                let limit = other.auto_limit();
-                if let Some(report) = report {
-                    limit.receive(report, now_micros);
-                }
-                if let Some(demand) = &demand {
-                    limit.floods().add_reports(demand, alert, now_micros);
+            let controller = group.auto_limit().controller();
+            if controller.must_report(now_micros) {
+                let report = controller.take_report(sender as u64);
+                for (_, other) in groups.clone().filter(|(at, _)| *at != sender) {
+                    let controller = other.auto_limit().controller();
+                    controller.receive(report.clone(), now_micros);
                 }
             }
         }
@@ -205,11 +193,8 @@ impl World<'_> {
                 Err(Fault::GroupFull) => {
                     let request = &mut self.requests[id as usize];
                     let group = self.balancers[request.balancer as usize].group();
-                    let needs = WaiterNeeds {
-                        backend: request.attempts.awaited_backend(group, &request.affinity()),
-                        is_throttled: group.throttles(request.attempts.profile()),
-                    };
-                    ticket.wait_for(needs, &wakeup);
+                    let backend = request.attempts.awaited_backend(group, &request.affinity());
+                    ticket.wait_for(backend, &wakeup);
                     request.attempts.wait();
                     request.ticket = Some(ticket);
                 }

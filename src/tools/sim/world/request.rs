@@ -92,7 +92,7 @@ impl World<'_> {
                 let claim = HeldClaim::new(request.claim(group));
                 let held = request.claim.get_or_insert(claim);
                 held.note_sent(group, micros);
-                held.count_in_flight(group, index, Some(profile));
+                held.count_in_flight(group, Some(profile));
             }
             request.met = self.present[index.index()];
             group.judge().succeeded(index, Shown::Connected);

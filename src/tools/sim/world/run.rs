@@ -6,7 +6,6 @@ use weir_balance::backends::availability::ExchangeResult as Shown;
 use weir_base::fault::Fault;
 use weir_base::id::BackendIndex;
 use weir_health::tracker::TICK;
-use weir_state::LimitPhase;
 use weir_telemetry::outcome::FailureKind;
 
 use super::propagation::sums;
@@ -254,12 +253,9 @@ impl World<'_> {
         let now_micros = self.micros();
         for balancer in &mut self.balancers {
             let group = balancer.group();
-            let status = group.auto_limit().status(group, now_micros);
-            let has_floods = group.auto_limit().floods().held_back(now_micros) > 0;
-            if has_floods || status.is_some_and(|status| status.phase != LimitPhase::Behind) {
+            let status = group.auto_limit().status(now_micros);
+            if status.is_some_and(|status| status.enforced_size().is_some()) {
                 self.outcome.limited_until = Some(self.now);
-            }
-            if has_floods || status.is_some_and(|status| status.enforced_size().is_some()) {
                 self.outcome.held_since.get_or_insert(self.now);
             }
             for check in balancer.tracker.turn(now) {

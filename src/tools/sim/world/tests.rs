@@ -159,7 +159,7 @@ impl StatusWatch {
         if balancer.tracker.table.impaired.iter().next().is_some() {
             warnings.push("a backend is impaired");
         }
-        if group.auto_limit().status(group, world.micros()).is_some() {
+        if group.auto_limit().status(world.micros()).is_some() {
             warnings.push("the group is falling behind");
         }
         if let Some(warning) = warnings.last()

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
-use weir_balance::backends::floods::HandedFloods;
+use weir_balance::backends::auto_limit::HandedLimit;
 use weir_balance::table::Table;
 use weir_cluster::quota::{LimitedSlots as _, ProcessSlots, SlotGrant, SlotUse};
 
 use super::{LimitSharing, Shared};
-use crate::cluster::auto_limits::HandedAutoLimit;
 
 /// The slots of the processes of this node.
 pub(super) struct Processes {
@@ -32,17 +31,15 @@ pub(super) enum ProcessRole {
 }
 
 /// A node's share of each limit at the time of a takeover.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct HandedLimits {
     /// The slots of a node that shares its limits with others.
     slots: BTreeMap<u64, u32>,
     /// The remaining usage of the old process.
     uses: BTreeMap<u64, SlotUse>,
-    /// The adaptive limits that are in force.
+    /// The state of the adaptive limits.
     #[serde(default)]
-    automatic: BTreeMap<u64, HandedAutoLimit>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    floods: BTreeMap<u64, HandedFloods>,
+    adaptive: BTreeMap<u64, HandedLimit>,
 }
 
 impl Processes {
@@ -63,7 +60,7 @@ impl LimitSharing {
 
     /// Continues with the slots of the node, except those that the old process still uses.
     pub(crate) fn take_over(&self, handed: &HandedLimits) {
-        self.automatic.take_over(&handed.automatic, &handed.floods);
+        self.automatic.take_over(&handed.adaptive);
         let mut shared = self.lock();
         if let Some(processes) = &mut shared.processes {
             processes.role = ProcessRole::Main;
@@ -98,8 +95,7 @@ impl LimitSharing {
         HandedLimits {
             slots: slots.unwrap_or_default(),
             uses: shared.uses(),
-            automatic: self.automatic.hand_over(),
-            floods: self.automatic.hand_over_floods(),
+            adaptive: self.automatic.hand_over(),
         }
     }
 

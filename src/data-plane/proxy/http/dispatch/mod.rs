@@ -434,7 +434,7 @@ pub(super) fn end_attempts<D: Driver>(
     }
     if times.responded == 0 {
         if has_timed_out || has_left && exchange.has_request() {
-            exchange.placement().give_up(times.uploaded, now);
+            exchange.placement_mut().give_up(times.uploaded, now);
         }
     } else if has_left && is_backend_read(cx, exchange) {
         exchange.note_unfinished_response(now);

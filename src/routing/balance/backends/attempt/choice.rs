@@ -1,10 +1,9 @@
 //! The ways in which an attempt chooses its backend, before it takes any permit.
 
 use weir_base::cold::unlikely;
-use weir_base::id::{BackendIndex, BackendSlot};
+use weir_base::id::BackendIndex;
 
 use super::{AttemptRequest, Kind, LocalGroup};
-use crate::backends::judgement::UrlClass;
 use crate::backends::policy::{
     AttemptedBackends, Exclusion, NoPick, PickRequest, pick, pick_fewest, sticky_pick,
 };
@@ -45,40 +44,6 @@ pub(super) fn by_policy(
         local.picks.return_turn(before);
     }
     found
-}
-
-/// Lets `choose` pick a backend whose window has room for a request under the adaptive limit. If
-/// the request can go to only one backend and has to wait for it, that becomes `awaited`.
-pub(super) fn within_windows(
-    request: &AttemptRequest<'_>,
-    class: UrlClass,
-    excluded: Option<Exclusion<'_>>,
-    awaited: &mut Option<BackendSlot>,
-    choose: &mut dyn FnMut(Option<Exclusion<'_>>) -> Result<BackendIndex, NoPick>,
-) -> Result<BackendIndex, NoPick> {
-    let group = request.group;
-    *awaited = None;
-    let index = choose(excluded)?;
-    let preferred = &group.backends()[index.index()];
-    let has_key = group.needs_key() && request.affinity.place.is_some();
-    group
-        .auto_limit()
-        .with_windows(group, class, request.now_micros, |has_room| {
-            if has_room(preferred.slot) {
-                return Ok(index);
-            }
-            if has_key || request.is_bound_to(index) || group.is_failover() {
-                *awaited = Some(preferred.slot);
-                return Err(NoPick::Full);
-            }
-            let is_unfit = |other: BackendIndex| {
-                let backend = &group.backends()[other.index()];
-                backend.tier != preferred.tier
-                    || !has_room(backend.slot)
-                    || excluded.is_some_and(|excluded| excluded(other))
-            };
-            choose(Some(&is_unfit)).map_err(|_| NoPick::Full)
-        })
 }
 
 /// Returns the backend with the fewest long connections, unless a key or a cookie decides.

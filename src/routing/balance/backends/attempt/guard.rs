@@ -12,8 +12,7 @@ use weir_base::id::{BackendIndex, WorkerId};
 use weir_telemetry::outcome::Outcome;
 
 use super::{Attempt, Attempts, BackendPermits};
-use crate::backends::auto_limit::{AbandonedWait, LimitSlot, needed_worker};
-use crate::backends::floods::FloodSample;
+use crate::backends::auto_limit::{AbandonedWait, LimitSample, needed_worker};
 use crate::backends::judgement::{AttemptProgress, RequestProfile};
 use crate::backends::limit::Permit;
 use crate::backends::queue::claim::Claim;
@@ -38,10 +37,9 @@ pub struct AttemptGuard {
 pub struct HeldClaim {
     claim: Claim,
     in_flight: Option<InFlightGuard>,
-    slot: Option<LimitSlot>,
-    sample: Option<Box<FloodSample>>,
-    /// True once flood control has been offered the request.
-    is_observed: bool,
+    sample: Option<LimitSample>,
+    /// True once the client of the sample has left.
+    is_abandoned: bool,
 }
 
 /// The places of a request whose client has left. They stay taken until this is dropped, because
@@ -49,8 +47,7 @@ pub struct HeldClaim {
 /// leaving early.
 pub struct AbandonedWork {
     in_flight: Option<InFlightGuard>,
-    slot: Option<LimitSlot>,
-    sample: Option<FloodSample>,
+    sample: Option<LimitSample>,
     measurement: Option<AbandonedWait>,
     /// Those of the backend and of the group.
     permits: [Option<Permit>; 2],
@@ -158,24 +155,16 @@ impl AttemptGuard {
         let outcome = Outcome::from_status(status);
         let is_served = outcome == Outcome::Served;
         let profile = progress.profile();
-        let limit = group.auto_limit();
-        limit.record_response(group, self.backend, profile, is_served, micros, now_micros);
+        let watch = group.auto_limit().watch();
+        watch.record_response(group, self.backend, profile, is_served, micros, now_micros);
         progress.responded(group, self.backend, outcome, micros, now_micros);
         if unlikely(status == 101) {
             progress.upgraded(group, self.backend, now_micros);
         }
-        let Some(claim) = claim else {
-            return;
-        };
-        if let Some(sample) = claim.sample.take() {
-            sample.responded(micros, now_micros);
-        }
-        // If a hedge has lost, the slot is at its backend.
-        if let Some(slot) = claim.take_slot(group)
-            && slot.is_at(group.backends()[self.backend.index()].slot)
+        if let Some(sample) = claim.and_then(|claim| claim.take_sample(group))
             && needed_worker(group, profile.class, is_served, micros)
         {
-            slot.responded(micros, now_micros);
+            sample.responded(micros, now_micros);
         }
     }
 
@@ -208,12 +197,12 @@ impl AttemptGuard {
         }
     }
 
-    /// Records for the adaptive limit that the response is no longer awaited after `micros`.
+    /// Records for the status that the response is no longer awaited after `micros`.
     #[cold]
     pub fn given_up(&self, group: &Group, micros: u64, now_micros: u64) {
         if let Some(progress) = &self.progress {
-            let limit = group.auto_limit();
-            limit.record_departure(group, self.backend, progress.profile(), micros, now_micros);
+            let watch = group.auto_limit().watch();
+            watch.record_departure(group, self.backend, progress.profile(), micros, now_micros);
         }
     }
 
@@ -235,6 +224,7 @@ impl AttemptGuard {
         } else {
             group
                 .auto_limit()
+                .watch()
                 .measure(group, self.backend, profile, micros)
         };
         let usual = group.history().usual_time(profile.class);
@@ -242,17 +232,13 @@ impl AttemptGuard {
             .unwrap_or(AbandonedWork::UNKNOWN)
             .min(AbandonedWork::HELD_MAX);
         let sent_micros = now_micros.saturating_sub(micros);
-        let (in_flight, slot, sample) = claim.map_or((None, None, None), |claim| {
-            (
-                claim.in_flight.take(),
-                claim.slot.take(),
-                claim.sample.take(),
-            )
+        let (in_flight, sample) = claim.map_or((None, None), |claim| {
+            claim.abandon(now_micros);
+            (claim.in_flight.take(), claim.sample.take())
         });
         let work = AbandonedWork {
             in_flight,
-            slot,
-            sample: sample.map(|sample| sample.abandoned(now_micros)),
+            sample,
             measurement,
             permits: [self.permits.request.take(), attempts.permit.take()],
             sent_micros,
@@ -298,9 +284,8 @@ impl HeldClaim {
         HeldClaim {
             claim,
             in_flight: None,
-            slot: None,
             sample: None,
-            is_observed: false,
+            is_abandoned: false,
         }
     }
 
@@ -309,69 +294,70 @@ impl HeldClaim {
         self.claim
     }
 
-    /// Records that it enters the queue. Flood control counts it if it `is_request`, and no relay.
-    pub fn begin_wait(&mut self, group: &Group, is_request: bool, now_micros: u64) {
-        self.stop_counting();
-        if is_request {
-            self.observe(group, now_micros);
-        }
-    }
-
-    fn observe(&mut self, group: &Group, now_micros: u64) {
-        if group.has_auto_limit() && !std::mem::replace(&mut self.is_observed, true) {
-            let floods = group.auto_limit().floods();
-            self.sample = floods.observe(group, &self.claim, now_micros).map(Box::new);
-        }
-    }
-
-    /// Records for flood control that the request is being sent.
+    /// Records for the adaptive limit that the request is being sent.
     pub fn note_sent(&mut self, group: &Group, now_micros: u64) {
-        self.observe(group, now_micros);
-        if let Some(sample) = &mut self.sample {
-            sample.sent(now_micros);
+        if group.has_auto_limit() {
+            let controller = group.auto_limit().controller();
+            self.sample = controller.observe(group, &self.claim, now_micros);
+            self.is_abandoned = false;
         }
     }
 
-    /// Counts the request as in flight for its key, unless it already is, and for the window of the
-    /// backend of its newest attempt.
-    pub fn count_in_flight(
-        &mut self,
-        group: &Group,
-        backend: BackendIndex,
-        profile: Option<RequestProfile>,
-    ) {
-        let is_throttled = group.throttles(profile);
-        if is_throttled && let Some(profile) = profile {
-            let backend = group.backends()[backend.index()].slot;
-            self.slot = group.auto_limit().take_slot(backend, profile.class);
+    /// Records that the backend waits for more of the request.
+    pub fn note_uploading(&mut self) {
+        if let Some(sample) = &mut self.sample {
+            sample.pause();
         }
+    }
+
+    /// Records that the client waits for the backend.
+    pub fn await_response(&mut self, now_micros: u64) {
+        if let Some(sample) = &mut self.sample {
+            sample.resume(now_micros);
+        }
+    }
+
+    /// Counts the request as in flight for its key, unless it already is.
+    pub fn count_in_flight(&mut self, group: &Group, profile: Option<RequestProfile>) {
         let queue = group.queue();
         // With `"auto"`, each request has a claim, but the shared counters are rarely needed.
-        let bypasses_limit = group.has_auto_limit()
-            && (!group.throttled_classes().is_empty()
-                || queue.waiting.has_flood_caps()
-                || !queue.waiting.is_contended());
-        let counts = is_throttled
+        let is_needed = !group.has_auto_limit()
             || queue.fairness.is_limited()
-            || profile.is_some() && queue.waiting.has_flood_caps()
-            || !bypasses_limit;
-        if self.in_flight.is_none() && counts {
-            self.in_flight = Some(group.queue().waiting.count_in_flight(&self.claim));
+            || if queue.waiting.has_adaptive_caps() {
+                profile.is_some()
+            } else {
+                queue.waiting.is_contended()
+            };
+        if self.in_flight.is_none() && is_needed {
+            self.in_flight = Some(queue.waiting.count_in_flight(&self.claim));
         }
     }
 
-    pub(super) fn has_slot(&self) -> bool {
-        self.slot.is_some()
+    /// Records for the adaptive limit that the client no longer waits for the response.
+    pub fn abandon(&mut self, now_micros: u64) {
+        if let Some(sample) = &mut self.sample
+            && !std::mem::replace(&mut self.is_abandoned, true)
+        {
+            sample.abandon(now_micros);
+        }
     }
 
-    /// Takes its slot under the adaptive limit. Without a fixed limit it then holds nothing, so it
-    /// no longer puts the other requests of its key behind.
+    /// Reports whether it counts for the adaptive limit.
+    pub(super) fn has_slot(&self, group: &Group) -> bool {
+        self.sample.is_some()
+            || self.in_flight.is_some()
+                && group.has_auto_limit()
+                && !group.queue().fairness.is_limited()
+    }
+
+    /// Ends its count for the adaptive limit. Without a fixed limit it then holds nothing, so it no
+    /// longer puts the other requests of its key behind.
     #[inline]
-    pub(super) fn take_slot(&mut self, group: &Group) -> Option<LimitSlot> {
+    pub(super) fn take_sample(&mut self, group: &Group) -> Option<LimitSample> {
         if group.has_auto_limit() && !group.queue().fairness.is_limited() {
             self.in_flight = None;
         }
-        self.slot.take()
+        self.sample.take()
     }
 
     /// Takes the count of its key, so that it can outlast the request.
@@ -381,9 +367,7 @@ impl HeldClaim {
 
     pub fn stop_counting(&mut self) {
         self.in_flight = None;
-        self.slot = None;
         self.sample = None;
-        self.is_observed = false;
     }
 }
 
@@ -409,7 +393,6 @@ impl AbandonedWork {
         let load = self.in_flight.as_ref().map_or(0, InFlightGuard::key_load);
         (load <= Self::TRUSTED_MAX).then(|| AbandonedWork {
             in_flight: None,
-            slot: None,
             sample: None,
             measurement: None,
             permits: std::mem::take(&mut self.permits),
@@ -424,9 +407,9 @@ impl AbandonedWork {
     /// Returns how long the response of the backend is awaited.
     #[must_use]
     pub fn wait_max(&self) -> Duration {
-        let of_slot = self.slot.as_ref().and_then(LimitSlot::wait_max);
-        of_slot
-            .or_else(|| self.measurement.as_ref()?.wait_max())
+        self.sample
+            .as_ref()
+            .and_then(LimitSample::wait_max)
             .filter(|_| self.permits.iter().all(Option::is_none))
             .unwrap_or(Self::HELD_MAX)
     }
@@ -461,9 +444,6 @@ impl AbandonedWork {
         }
         if let Some(measurement) = self.measurement.take() {
             measurement.responded(micros, now_micros);
-        }
-        if let Some(slot) = self.slot.take() {
-            slot.responded(micros, now_micros);
         }
     }
 }

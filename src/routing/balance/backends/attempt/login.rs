@@ -61,18 +61,25 @@ impl LoginProgress {
 
     /// Records bytes from the client. A late answer takes a slot again, without waiting.
     pub fn client_sent(&mut self, target: LoginTarget<'_>, now_micros: u64) {
-        if self.awaited_since.is_none() {
-            self.awaited_since = Some(now_micros);
-            if let Some(claim) = target.claim.filter(|claim| !claim.has_slot()) {
-                claim.count_in_flight(target.group, target.backend, Some(self.profile));
-            }
+        if self.awaited_since.is_some() {
+            return;
+        }
+        self.awaited_since = Some(now_micros);
+        let Some(claim) = target.claim else {
+            return;
+        };
+        if claim.has_slot(target.group) {
+            claim.await_response(now_micros);
+        } else {
+            claim.count_in_flight(target.group, Some(self.profile));
+            claim.note_sent(target.group, now_micros);
         }
     }
 
     /// Returns for how long it keeps its slot, if it has one and waits for its client.
     #[must_use]
     pub fn reply_time(&self, target: &LoginTarget<'_>) -> Option<Duration> {
-        let has_slot = target.claim.as_ref()?.has_slot();
+        let has_slot = target.claim.as_ref()?.has_slot(target.group);
         let usual = target.group.history().usual_time(self.profile.class);
         (has_slot && self.awaited_since.is_none()).then(|| late_after(usual.unwrap_or_default()))
     }
@@ -80,20 +87,27 @@ impl LoginProgress {
     /// Returns its slot if the client has not answered in that time.
     pub fn reply_due(&self, target: LoginTarget<'_>) {
         if let (None, Some(claim)) = (self.awaited_since, target.claim) {
-            drop(claim.take_slot(target.group));
+            drop(claim.take_sample(target.group));
         }
     }
 
     /// Records that the client has closed its connection. The backend may still work on the login.
-    pub fn client_left(&mut self, target: &LoginTarget<'_>, now_micros: u64) {
-        let LoginTarget { group, backend, .. } = *target;
+    pub fn client_left(&mut self, target: LoginTarget<'_>, now_micros: u64) {
+        let LoginTarget {
+            group,
+            backend,
+            claim,
+        } = target;
         if self.awaited_since.is_some() && !std::mem::replace(&mut self.has_client_left, true) {
             let micros = self.micros(now_micros);
             group
                 .history()
                 .note_abandoned_login(self.profile.class, now_micros);
-            let limit = group.auto_limit();
-            limit.record_departure(group, backend, self.profile, micros, now_micros);
+            let watch = group.auto_limit().watch();
+            watch.record_departure(group, backend, self.profile, micros, now_micros);
+            if let Some(claim) = claim {
+                claim.abandon(now_micros);
+            }
         }
     }
 
@@ -116,19 +130,22 @@ impl LoginProgress {
             LoginReply::Challenge if !self.has_client_left => {
                 self.awaited_since = None;
                 self.earlier_micros = micros;
+                if let Some(claim) = claim {
+                    claim.note_uploading();
+                }
                 return false;
             }
             LoginReply::Challenge | LoginReply::Final => {}
         }
-        let limit = group.auto_limit();
-        limit.record_response(group, backend, self.profile, true, micros, now_micros);
+        let watch = group.auto_limit().watch();
+        watch.record_response(group, backend, self.profile, true, micros, now_micros);
         group
             .history()
             .note_login(self.profile.class, micros, now_micros);
-        if let Some(slot) = claim.and_then(|claim| claim.take_slot(group))
+        if let Some(sample) = claim.and_then(|claim| claim.take_sample(group))
             && needed_worker(group, self.profile.class, true, micros)
         {
-            slot.responded(micros, now_micros);
+            sample.responded(micros, now_micros);
         }
         true
     }

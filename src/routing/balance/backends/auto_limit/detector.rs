@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::active::DRAIN_MAX;
-use super::{LimitReport, ResponseWait};
+use weir_base::id::BackendSlot;
+
 use crate::backends::availability::ClientMark;
 use crate::backends::judgement::{ClassSet, POLL_MILLIS_MIN, UrlClass, late_after};
 
@@ -61,54 +61,48 @@ struct Streak {
     length: usize,
     began: Duration,
     updated: Duration,
-    /// When the first of them ended, or the latest that had a response.
-    responded: Duration,
-    /// When the newest of them was sent.
-    sent: Duration,
     /// The least by which they have lately exceeded the usual time.
     delay: Duration,
     /// How often the delay has risen. It never falls, because clients that leave hide the rest of
     /// the rise.
     rises: u8,
     has_responses: bool,
-    /// The client, if all were from the same.
-    only_client: Option<ClientMark>,
-    /// The classes that have had a similar delay meanwhile, and then a prompt response.
-    ended: ClassSet,
 }
 
 struct LostClient {
     client: ClientMark,
-    /// The usual time of its request.
-    usual: Duration,
     waited: Duration,
     left: Duration,
 }
 
-/// A URL class whose requests are all late, while clients give up.
+/// A wait for the head of a response that has ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ResponseWait {
+    /// Its backend, if sessions or keys choose that, so that one can fall behind alone.
+    pub(super) scope: Option<BackendSlot>,
+    pub(super) class: UrlClass,
+    pub(super) client: ClientMark,
+    pub(super) took: Duration,
+    /// False if the client or a timeout has ended it.
+    pub(super) has_response: bool,
+    pub(super) usual: Option<Duration>,
+    /// True if working backends respond promptly to nearly all requests of its class.
+    pub(super) is_reliable: bool,
+}
+
+/// A URL class whose requests are all late by more and more, while clients give up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Evidence {
-    pub(super) class: UrlClass,
     pub(super) usual: Duration,
     pub(super) delay: Duration,
     /// The least that a client waited before it gave up.
     pub(super) patience: Duration,
-    /// The median usual time of the requests that were given up, which one client cannot choose.
-    pub(super) work: Duration,
-    /// The classes that have had late requests too, but also prompt ones.
-    pub(super) bypassing: ClassSet,
-    /// True if the delay has kept growing, and false if it came at once.
-    pub(super) has_grown: bool,
-    /// True if it is enough only together with the report of another node.
-    pub(super) is_from_peer: bool,
 }
 
-impl Evidence {
-    /// Returns how long a request that needs `base` may take under a window of this size. A small
-    /// window tolerates a longer queue, or the node with the lowest base would starve (Kumar et
-    /// al., "Swift", 2020).
-    pub(super) fn time_max(self, base: Duration, window: usize) -> Duration {
-        base * 3 / 2 + self.patience.div_f32(4.0 * (window as f32).sqrt())
+impl ResponseWait {
+    pub(super) fn is_late(&self) -> bool {
+        self.usual
+            .is_some_and(|usual| self.took > late_after(usual))
     }
 }
 
@@ -151,114 +145,36 @@ impl Detector {
         self.streaks.keys().copied().collect()
     }
 
-    /// Returns the classes that have had at least `length` late requests in a row.
-    pub(super) fn late_classes(&self, length: usize) -> ClassSet {
-        let streaks = self.streaks.iter();
-        let late = streaks.filter(|(_, streak)| streak.length >= length);
-        late.map(|(class, _)| *class).collect()
-    }
-
-    /// Returns the classes that have late and prompt requests while `class` has only late ones.
-    /// Long polls show nothing, and neither does one client, which may ask for costly work.
-    pub(super) fn classes_that_bypass(&self, class: UrlClass) -> Option<ClassSet> {
-        let streak = self.streaks.get(&class)?;
-        let is_telling = streak.is_long() && streak.was_reliable && streak.only_client.is_none();
-        Some(self.bypassing(streak)).filter(|others| is_telling && !others.is_empty())
-    }
-
-    pub(super) fn usual_time(&self, class: UrlClass) -> Option<Duration> {
-        Some(self.streaks.get(&class)?.usual)
-    }
-
-    /// Returns when the newest late request of a class was sent, if none was prompt since.
-    pub(super) fn newest_late(&self, class: UrlClass) -> Option<Duration> {
-        Some(self.streaks.get(&class)?.sent)
-    }
-
     /// Reports whether the responses to abandoned requests could show a growing delay.
     pub(super) fn awaits_responses(&self) -> bool {
         let mut streaks = self.streaks.values();
         streaks.any(|streak| streak.has_responses || streak.was_reliable && streak.is_long())
     }
 
-    /// Reports whether several clients give up on a class that has had no response for so long that
-    /// a backlog would be too long to measure. Long polls can do that by chance.
-    pub(super) fn is_unanswered(&self, class: UrlClass) -> bool {
-        self.streaks.get(&class).is_some_and(|streak| {
-            streak.updated >= streak.responded + DRAIN_MAX
-                && streak.usual.as_millis() < POLL_MILLIS_MIN.into()
-                && self.lost.len() == CLIENTS_MIN
-        })
-    }
-
     /// Reports whether the delay has just risen, and loses more than a few impatient clients.
     pub(super) fn is_collapsing(&self, now: Duration) -> bool {
-        now < self.risen + LEVEL_TIME && self.loses_many()
+        now < self.risen + LEVEL_TIME && self.lost_share > LOST_SHARE_MIN
     }
 
-    pub(super) fn loses_many(&self) -> bool {
-        self.lost_share > LOST_SHARE_MIN
-    }
-
-    /// Reports whether a `sample` is at least the second late page in a row, and has over half of
-    /// the `delay` that another backend has shown.
-    pub(super) fn shares_delay(&self, sample: &ResponseWait, delay: Duration) -> bool {
-        self.streaks.get(&sample.class).is_some_and(|streak| {
-            sample.is_reliable && streak.length > 1 && sample.took > streak.usual + delay / 2
-        })
-    }
-
-    /// Returns the best evidence of a queue. Only a class that was reliable can show a sudden
-    /// delay, because long polls look the same.
     pub(super) fn evidence(&self) -> Option<Evidence> {
         if self.lost.len() < self.seen.len() {
             return None;
         }
-        let (&class, streak) = self
-            .streaks
-            .iter()
-            .filter(|(_, streak)| streak.is_long() && (streak.has_grown() || streak.was_reliable))
-            .max_by_key(|(_, streak)| (streak.has_grown(), streak.length))?;
-        let mut lost_work: Vec<_> = self.lost.iter().map(|lost| lost.usual).collect();
-        lost_work.sort_unstable();
+        let streaks = self.streaks.values();
+        let grown = streaks.filter(|streak| streak.is_long() && streak.rises >= RISES_MIN);
+        let streak = grown.max_by_key(|streak| streak.length)?;
         Some(Evidence {
-            class,
             usual: streak.usual,
             delay: streak.delay,
             patience: self.lost.iter().map(|lost| lost.waited).min()?,
-            work: *lost_work.get(lost_work.len() / 2)?,
-            bypassing: self.bypassing(streak),
-            has_grown: streak.has_grown(),
-            is_from_peer: false,
         })
-    }
-
-    /// Returns the evidence that `class` waits in the queue that another node has found.
-    pub(super) fn confirm(&self, report: LimitReport, class: UrlClass) -> Option<Evidence> {
-        let streak = self.streaks.get(&class)?;
-        (streak.is_page() && streak.length > 1 || streak.is_long()).then(|| Evidence {
-            class,
-            usual: streak.usual,
-            delay: streak.delay,
-            patience: report.patience,
-            work: streak.usual,
-            bypassing: self.bypassing(streak),
-            has_grown: true,
-            is_from_peer: true,
-        })
-    }
-
-    /// Leaves out the classes that were only the last to become late.
-    fn bypassing(&self, streak: &Streak) -> ClassSet {
-        let is_late = |class| self.streaks.get(&class).is_some_and(Streak::is_long);
-        let ended = streak.ended.iter();
-        ended.filter(|class| !is_late(*class)).collect()
     }
 
     /// Adds a request to the streak of its class, and returns its delay. Returns `None` if it was
     /// not late.
     fn extend_streak(&mut self, sample: &ResponseWait, now: Duration) -> Option<Duration> {
-        let usual = self.usual_time(sample.class).or(sample.usual)?;
+        let known = self.streaks.get(&sample.class);
+        let usual = known.map(|streak| streak.usual).or(sample.usual)?;
         if sample.took <= late_after(usual) {
             return None;
         }
@@ -269,22 +185,13 @@ impl Detector {
             length: 0,
             began: now,
             updated: now,
-            responded: now,
-            sent: Duration::ZERO,
             delay,
             rises: 0,
             has_responses: false,
-            only_client: Some(sample.client),
-            ended: ClassSet::default(),
         });
-        streak.only_client.take_if(|only| *only != sample.client);
         streak.length += 1;
         streak.updated = now;
-        streak.sent = streak.sent.max(now.saturating_sub(sample.took));
-        if sample.has_response {
-            streak.has_responses = true;
-            streak.responded = now;
-        }
+        streak.has_responses |= sample.has_response;
         if streak.rises == 0 {
             streak.delay = streak.delay.min(delay);
         }
@@ -293,16 +200,8 @@ impl Detector {
 
     /// Forgets the late responses of a class, which would hide the rise of the others.
     fn end_streak(&mut self, class: UrlClass) {
-        let Some(ended) = self.streaks.remove(&class) else {
-            return;
-        };
-        if self.has_reliable_class() {
+        if self.streaks.remove(&class).is_some() && self.has_reliable_class() {
             self.block.retain(|(_, other)| *other != class);
-        }
-        for streak in self.streaks.values_mut() {
-            if 2 * ended.delay >= streak.delay {
-                streak.ended = streak.ended.with(class);
-            }
         }
     }
 
@@ -368,7 +267,6 @@ impl Detector {
         }
         self.lost.push(LostClient {
             client: sample.client,
-            usual: self.usual_time(sample.class).unwrap_or_default(),
             waited: sample.took,
             left: now,
         });
@@ -384,9 +282,5 @@ impl Streak {
 
     fn is_long(&self) -> bool {
         self.length >= BLOCK_LENGTH && self.updated >= self.began + BLOCK_TIME
-    }
-
-    fn has_grown(&self) -> bool {
-        self.rises >= RISES_MIN
     }
 }

@@ -1,273 +1,536 @@
-//! The evidence and the active limit of one group. It has no lock and reads no clock.
+//! The adaptive limit of one group. It has no lock and reads no clock. Times are in seconds.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use weir_base::id::BackendSlot;
+use serde::{Deserialize, Serialize};
+use weir_base::key_load::{DEMAND_COUNTS, LimitAlert, LimitReport};
+
 use weir_state::LimitPhase;
 
-use super::ResponseWait;
-use super::active::{ActiveLimit, Conclusion, DRAIN_MAX};
-use super::detector::{Detector, Evidence};
-use super::peers::{LimitReport, PeerLimits};
-use crate::backends::judgement::{ClassSet, LATE_MIN};
-use crate::table::Group;
+use super::LimitStatus;
+use super::cap::SourceCap;
+use super::caps::SourceCaps;
+use super::counts::RequestCounts;
+use super::drain::{BacklogDrain, Conclusion};
+use super::peers::PeerReports;
+use super::requests::{FlowId, SentRequests, UrlId};
+use super::slowdowns::Slowdowns;
+use super::sources::{LoadSource, SourceTraffic, Sources};
+use super::traffic::{CountedFlows, NodeFlows};
+use super::usual::UsualTraffic;
+use super::witnesses::{PageVerdict, WitnessPace, Witnesses};
+use crate::backends::judgement::UrlClass;
+use crate::backends::queue::claim::KeyIndex;
 
-/// The time between two tests.
-const TEST_PAUSE: Duration = Duration::from_secs(5);
+/// The time between two reviews.
+const REVIEW: f64 = 0.25;
+
+/// Without caps, a drain starts after an outage of this length if a source stands out, and after
+/// this long with lost clients in any case.
+const FIRST_OUTAGE_MAX: f32 = 1.0;
+const LOSSES_MAX: f32 = 60.0;
+
+/// With caps, it starts after an outage of this length, or of the second if a cut is taking effect.
+const OUTAGE_MAX: f32 = 4.0;
+const SETTLING_OUTAGE_MAX: f32 = 20.0;
+
+/// It also starts if pages are held back, and none has been prompt for this long.
+const UNCONFIRMED_MAX: f32 = 20.0;
+
+/// A node tells the others for this long that it has begun a drain, and joins none for the second.
+const DRAIN_ALERT: f64 = 2.0;
+const JOIN_PAUSE: f64 = 5.0;
+
+/// If the key is set later, the history of the group supplies what is usual for this long.
+const LATE_START: f64 = 120.0;
 
 #[derive(Default)]
 pub(super) struct LimitState {
-    /// The time of the latest event.
-    now: Duration,
-    /// One for the group, or one for each backend if its requests can go to no other.
-    detectors: BTreeMap<Option<BackendSlot>, Detector>,
-    active: Option<Box<ActiveLimit>>,
-    peers: PeerLimits,
-    next_test: Duration,
-    /// By when the requests that had waited for the last limit were sent. They went out together,
-    /// so their responses come in the order of their delays, which would look like a rise.
-    released: Duration,
-    /// The name of the group, once the limit has been logged.
-    logged_as: Option<Arc<str>>,
+    now: f64,
+    reviewed: f64,
+    classes: SeenClasses,
+    requests: SentRequests,
+    usual: UsualTraffic,
+    traffic: CountedFlows,
+    peers: PeerReports,
+    sources: Sources,
+    slowdowns: Slowdowns,
+    witnesses: Witnesses,
+    caps: SourceCaps,
+    drain: Option<BacklogDrain>,
+    /// When the last drain began.
+    drain_began: f64,
+    /// The delay of the pages when the limit last started.
+    delay: f32,
+    group: GroupTraits,
+}
+
+/// The URL classes that have had requests.
+#[derive(Default)]
+struct SeenClasses {
+    /// The one that each counter of the queue has stood for lately.
+    urls: BTreeMap<UrlClass, UrlId>,
+    /// When the first was seen, if the history of the group was older.
+    late_start: Option<f64>,
+}
+
+/// What the limit must know about the configuration of its group.
+#[derive(Clone, Copy, Default)]
+pub(super) struct GroupTraits {
+    pub(super) has_affinity: bool,
+    /// True if the queue counts requests beyond the heads of their responses.
+    pub(super) has_fixed_limit: bool,
+}
+
+/// What the history of the group knows about a URL class.
+#[derive(Clone, Copy)]
+pub(super) struct KnownClass {
+    pub(super) class: UrlClass,
+    pub(super) time: Option<f32>,
+    pub(super) rate: Option<f32>,
+    pub(super) is_prompt: bool,
+    pub(super) group: GroupTraits,
+}
+
+/// The state that a process passes to the next.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct HandedLimit {
+    usual: Vec<(FlowId, [u32; DEMAND_COUNTS])>,
+    caps: Vec<(LoadSource, SourceCap)>,
 }
 
 impl LimitState {
-    pub(super) fn now(&self) -> Duration {
-        self.now
+    pub(super) fn send(&mut self, flow: FlowId, known: KnownClass, weight: f32) -> u64 {
+        if self.classes.urls.is_empty() && self.usual.is_empty() && known.rate.is_some() {
+            self.classes.late_start = Some(self.now);
+        }
+        if self.classes.urls.insert(known.class, flow.url) != Some(flow.url)
+            && self
+                .classes
+                .late_start
+                .is_some_and(|start| self.now < start + LATE_START)
+            && let Some((rate, time)) = known.rate.zip(known.time)
+        {
+            let late_share = if known.is_prompt { 0.0 } else { 0.3 };
+            self.usual
+                .assume(flow.shared(), RequestCounts::steady(rate, time, late_share));
+        }
+        self.group = known.group;
+        let base = self.sources.base(flow).or(known.time);
+        self.requests.send(flow, weight, base, self.now)
     }
 
-    pub(super) fn active(&self) -> Option<&ActiveLimit> {
-        self.active.as_deref()
+    /// Records that a client has left. Returns true if its response is worth waiting for.
+    pub(super) fn abandon(&mut self, number: u64) -> bool {
+        let is_learning = |own: &SourceTraffic| own.base.is_some() && !own.has_settled();
+        let is_telling = self.must_report() || self.sources.all().any(is_learning);
+        // A fixed limit would keep its place for as long.
+        self.requests.abandon(number, self.now) && is_telling && !self.group.has_fixed_limit
     }
 
-    pub(super) fn active_mut(&mut self) -> Option<&mut ActiveLimit> {
-        self.active.as_deref_mut()
+    pub(super) fn set_awaited(&mut self, number: u64, is_awaited: bool) {
+        self.requests
+            .set_awaited(number, is_awaited.then_some(self.now));
     }
 
-    pub(super) fn activate(&mut self, active: ActiveLimit) {
-        self.active = Some(Box::new(active));
+    pub(super) fn end(&mut self, number: u64, took: Option<f32>) {
+        self.requests.end(number, took, self.now);
+    }
+
+    pub(super) fn caps(&self) -> impl Iterator<Item = (KeyIndex, &SourceCap)> {
+        self.caps
+            .iter()
+            .filter_map(|(source, cap)| Some((self.key(source)?, cap)))
+    }
+
+    /// Returns the sources that need far more than usual, and whose requests have lately waited.
+    pub(super) fn floods(&self) -> impl Iterator<Item = KeyIndex> {
+        let floods = self
+            .caps()
+            .filter(|(_, cap)| cap.is_flood() && cap.is_held());
+        floods.map(|(key, _)| key)
+    }
+
+    /// Returns about how many requests a second this node has just sent in each URL class.
+    pub(super) fn rates(&self) -> BTreeMap<UrlClass, f32> {
+        let sent = self.traffic.local_requests();
+        let classes = self.classes.urls.iter();
+        classes
+            .filter_map(|(class, url)| Some((*class, sent.get(url)? / REVIEW as f32)))
+            .collect()
+    }
+
+    pub(super) fn status(&self) -> Option<LimitStatus> {
+        let held = self
+            .caps
+            .iter()
+            .filter(|(_, cap)| cap.is_held() || self.drain.is_some());
+        self.is_active().then(|| LimitStatus {
+            phase: if self.drain.is_some() {
+                LimitPhase::Draining
+            } else {
+                LimitPhase::Limiting
+            },
+            size: held.map(|(_, cap)| cap.size()).sum::<f32>().ceil() as u32,
+            usual: duration(
+                self.witnesses
+                    .pace(&self.sources)
+                    .map_or(0.0, |pace| pace.time),
+            ),
+            delay: duration(self.delay),
+            patience: None,
+        })
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.drain.is_some() || self.caps.iter().any(|(_, cap)| cap.is_held())
+    }
+
+    pub(super) fn alert(&self) -> LimitAlert {
+        if self.drain.is_some() && self.now < self.drain_began + DRAIN_ALERT {
+            LimitAlert::Drain
+        } else if !self.caps.is_empty() || self.witnesses.are_suspicious() {
+            LimitAlert::Trouble
+        } else {
+            LimitAlert::None
+        }
+    }
+
+    pub(super) fn must_report(&self) -> bool {
+        self.alert().max(self.peers.alert()) != LimitAlert::None
+    }
+
+    pub(super) fn take_report(&mut self, node: u64) -> LimitReport {
+        self.peers.set_own(node);
+        LimitReport {
+            node,
+            alert: self.alert(),
+            flows: self.traffic.take_reports(&self.caps),
+        }
     }
 
     pub(super) fn receive(&mut self, report: LimitReport) {
         self.peers.receive(report, self.now);
     }
 
-    /// Returns the classes whose prompt responses must be recorded.
-    pub(super) fn watched(&self) -> ClassSet {
-        let watched = self.detectors.values().map(Detector::watched);
-        watched.fold(ClassSet::default(), ClassSet::union)
-    }
-
-    /// Returns the evidence of a growing queue.
-    pub(super) fn growing_queue(&self) -> Option<Evidence> {
-        self.detectors
-            .values()
-            .filter_map(Detector::evidence)
-            .find(|evidence| evidence.has_grown)
-    }
-
-    /// Returns the evidence of a queue that has grown, and is still growing.
-    pub(super) fn rising_queue(&self) -> Option<Evidence> {
-        self.detectors
-            .values()
-            .filter(|detector| detector.is_collapsing(self.now))
-            .filter_map(Detector::evidence)
-            .find(|evidence| evidence.has_grown)
-    }
-
-    /// Reports whether the response to an abandoned request could show a growing delay.
-    pub(super) fn awaits_response(&self, sample: &ResponseWait) -> bool {
-        let detector = self.detectors.get(&sample.scope());
-        detector.is_some_and(Detector::awaits_responses)
-    }
-
-    /// Lets time pass. Returns true if that has ended the limit.
-    pub(super) fn advance(&mut self, now: Duration) -> bool {
-        // The clocks of workers differ a little. A larger step means that the time was set back.
-        if now + Duration::from_secs(2) < self.now {
-            *self = LimitState::default();
-            self.now = now;
-            return true;
+    pub(super) fn hand_over(&self) -> HandedLimit {
+        HandedLimit {
+            usual: self
+                .usual
+                .per_second()
+                .into_iter()
+                .map(|(url, usual)| (url, usual.to_report()))
+                .collect(),
+            caps: self
+                .caps
+                .iter()
+                .map(|(source, cap)| (source, *cap))
+                .collect(),
         }
-        if now.as_secs() > self.now.as_secs() {
-            self.detectors.retain(|_, detector| {
-                detector.expire(now);
-                !detector.is_empty()
-            });
-            // No sample would end a test whose evidence has expired.
-            if let Some(active) = &mut self.active {
-                let group = self.detectors.get(&None);
-                let class = active.evidence().class;
-                active.compare(group.and_then(|group| group.newest_late(class)), now);
-            }
+    }
+
+    pub(super) fn take_over(&mut self, handed: &HandedLimit) {
+        for (url, usual) in &handed.usual {
+            self.usual.assume(*url, RequestCounts::from_report(*usual));
+        }
+        for (source, cap) in &handed.caps {
+            self.caps.insert(*source, *cap);
+        }
+    }
+
+    pub(super) fn turn_off(&mut self) {
+        // The requests in flight keep their numbers.
+        *self = LimitState {
+            requests: std::mem::take(&mut self.requests),
+            ..LimitState::default()
+        };
+    }
+
+    /// Lets time pass. Returns true if a review is due.
+    pub(super) fn advance(&mut self, now: f64) -> bool {
+        // The clocks of workers differ a little. A larger step means that the time was set back.
+        if self.now == 0.0 || now + 2.0 < self.now {
+            self.now = now;
+            self.reviewed = now;
+            self.drain_began = 0.0;
+            self.peers = PeerReports::default();
         }
         self.now = self.now.max(now);
-        if let Some(active) = &mut self.active {
-            active.follow(self.peers.latest(self.now), self.now);
-        }
-        let Some(conclusion) = self.active().and_then(|active| active.conclusion(self.now)) else {
-            return false;
-        };
-        self.deactivate(conclusion);
-        true
+        self.now >= self.reviewed + REVIEW
     }
 
-    /// Adds a response or a lost client to the evidence. Returns false if there is none left where
-    /// the sample comes from.
-    pub(super) fn record(&mut self, sample: &ResponseWait) -> bool {
-        // A test compares its backend with the others.
-        if self
-            .active()
-            .is_some_and(|active| active.tests(sample.backend))
-        {
-            return true;
-        }
-        if sample.has_response && self.now.saturating_sub(sample.took) < self.released {
-            return true;
-        }
-        let mut entry = match self.detectors.entry(sample.scope()) {
-            Entry::Occupied(entry) => entry,
-            Entry::Vacant(entry) if sample.is_late() => entry.insert_entry(Detector::default()),
-            Entry::Vacant(_) => return true,
+    /// Returns how many requests each capped client and URL class may have in flight on this node.
+    pub(super) fn slots(&self, in_flight: impl Fn(KeyIndex) -> u32) -> BTreeMap<KeyIndex, u32> {
+        let slots = self.caps.iter().filter_map(|(source, cap)| {
+            let key = self.key(source)?;
+            Some((key, self.local_slots(source, cap, in_flight(key))))
+        });
+        slots.collect()
+    }
+
+    /// `waiting` has the clients and URL classes whose requests have waited for their caps.
+    pub(super) fn review(&mut self, waiting: &BTreeSet<KeyIndex>) {
+        let seconds = (self.now - self.reviewed) as f32;
+        self.reviewed = self.now;
+        self.peers.expire(self.now);
+        let local = NodeFlows {
+            samples: self.requests.review(self.drain.is_some(), self.now),
+            usual: self.usual.per_second(),
         };
-        let detector = entry.get_mut();
-        detector.record(sample, self.now);
-        if let Some(active) = &mut self.active {
-            // Long polls are given up even while the backends are idle.
-            if !sample.has_response && sample.is_reliable {
-                active.note_lost_client(sample.backend, self.now);
+        self.traffic
+            .review(&local, &self.peers.take_flows(), &self.caps, seconds);
+        self.sources = self.traffic.sources(&self.caps);
+        self.slowdowns.apply(&mut self.sources, seconds);
+        let waits: BTreeSet<_> = self
+            .caps
+            .iter()
+            .map(|(source, _)| source)
+            .filter(|source| self.key(*source).is_some_and(|key| waiting.contains(&key)))
+            .collect();
+        self.caps.advance(
+            &self.sources,
+            &self.peers,
+            |source| waits.contains(&source),
+            seconds,
+        );
+        self.witnesses.review(&self.sources, &self.caps, seconds);
+        if let Some(drain) = self.drain.take() {
+            self.continue_drain(drain, seconds);
+        } else if self.needs_drain() {
+            self.begin_drain();
+        } else {
+            self.adjust_caps();
+        }
+        self.learn(&local, seconds);
+    }
+
+    fn key(&self, source: LoadSource) -> Option<KeyIndex> {
+        match source {
+            LoadSource::Client(client) => KeyIndex::client_from_bits(client),
+            LoadSource::Url(url) => {
+                let known = self.classes.urls.iter().find(|(_, own)| **own == url);
+                known.map(|(class, _)| (*class).into())
             }
-            // One late request may be chance, unless it is very late. A class must not join just
-            // because a client has left: if it is prompt, its responses would acknowledge a flood.
-            // A request whose client has left may have taken any time.
-            active.note_time(
-                sample.class,
-                if sample.has_response {
-                    sample.took
+        }
+    }
+
+    /// Returns this node's part of the slots of a source. The queue has `counted` some
+    /// requests for it that do not use them: its backlog, streams, or those of heavy clients.
+    fn local_slots(&self, source: LoadSource, cap: &SourceCap, counted: u32) -> u32 {
+        let total = cap.slots();
+        let own = self.sources.get(source);
+        let mut elsewhere = own.all.in_flight - own.local.in_flight;
+        let exempt = if self.drain.is_some() {
+            elsewhere -= own.all.backlog - own.local.backlog;
+            counted.saturating_sub((own.local.in_flight - own.local.backlog) as u32)
+        } else if self.group.has_fixed_limit {
+            counted.saturating_sub(own.local.in_flight as u32)
+        } else {
+            let clients = self
+                .sources
+                .clients()
+                .filter(|client| source == LoadSource::Url(client.url));
+            counted.min(clients.map(|client| client.local.in_flight).sum::<f32>() as u32)
+        };
+        let free = total.saturating_sub(elsewhere.round() as u32);
+        match self
+            .peers
+            .share(total, source, cap.is_flood() && own.time() > 2.0, self.now)
+            .min(free)
+        {
+            0 => 0,
+            slots => slots + exempt,
+        }
+    }
+
+    /// Reports whether a source stands out, waits in the queue of other pages, and has this `share`
+    /// of the requests in flight.
+    fn has_suspect(&self, share: f32) -> bool {
+        let least = (share * self.sources.work_in_flight()).max(1.5);
+        let delay = self.witnesses.delay(&self.sources);
+        self.sources.iter().any(|(source, own)| {
+            own.all.in_flight > least
+                && own.time() > delay / 2.0
+                && self.sources.stands_out(source)
+                && !self.witnesses.is_only_victim(source)
+        })
+    }
+
+    fn pace(&self) -> WitnessPace {
+        self.witnesses
+            .pace(&self.sources)
+            .unwrap_or(WitnessPace::UNKNOWN)
+    }
+
+    fn needs_drain(&self) -> bool {
+        let outage = self.witnesses.outage_for();
+        if self.peers.alert() == LimitAlert::Drain && self.now > self.drain_began + JOIN_PAUSE {
+            true
+        } else if self.is_active() {
+            let is_settling = self.caps.is_settling(self.pace(), &self.peers);
+            let holds_page = self.caps.iter().any(|(source, cap)| {
+                self.witnesses.contains(source) && cap.is_held() && !cap.is_flood()
+            });
+            outage
+                > if is_settling {
+                    SETTLING_OUTAGE_MAX
                 } else {
-                    DRAIN_MAX
-                },
-            );
-            active.add_late_classes(detector.late_classes(2));
-            if sample.is_late() && sample.took > active.evidence().patience / 2 {
-                active.add_late_classes(ClassSet::default().with(sample.class));
-            }
-            if let Some(others) = detector.classes_that_bypass(sample.class) {
-                active.note_bypassing(sample.class, others, self.now);
-            }
-            active.compare(detector.newest_late(active.evidence().class), self.now);
-        }
-        if detector.is_empty() {
-            entry.remove();
-            return false;
-        }
-        true
-    }
-
-    /// Begins or widens the limit, if there is evidence where the `sample` comes from.
-    pub(super) fn act(&mut self, sample: &ResponseWait, group: &Group) {
-        let scope = sample.scope();
-        let Some(detector) = self.detectors.get(&scope) else {
-            return;
-        };
-        let has_flood_caps = group.queue().waiting.has_flood_caps();
-        // A flood reaches several backends of a hash, or moves on when its own is ejected.
-        if scope.is_some()
-            && !has_flood_caps
-            && let Some(active) = &mut self.active
-            && detector.shares_delay(sample, active.evidence().delay)
-        {
-            active.cover(scope);
-        }
-        let own = detector.evidence();
-        let report = self.peers.latest(self.now);
-        let confirmed = || detector.confirm(report?, sample.class);
-        let Some(evidence) = own.filter(|own| own.has_grown).or_else(confirmed).or(own) else {
-            return;
-        };
-        // A backend that is silent while others respond is ejected instead.
-        let is_silent = detector.is_unanswered(evidence.class)
-            && group.history().silence(self.now.as_micros() as u64) >= DRAIN_MAX;
-        let must_drain = evidence.has_grown || is_silent;
-        // The other backends may not cope with a test, which is only worth it if many are lost.
-        // A flood with a cap loses its clients for good, so its tests would never end.
-        let may_test = scope.is_none()
-            && self.now >= self.next_test
-            && detector.loses_many()
-            && !has_flood_caps;
-        let (phase, backend) = match &mut self.active {
-            Some(active) if active.phase() != LimitPhase::Testing => {
-                if must_drain {
-                    active.cover(scope);
+                    OUTAGE_MAX
                 }
-                return self.log_start(group);
+                || holds_page
+                    && self.witnesses.since_prompt() > UNCONFIRMED_MAX + self.pace().round()
+        } else {
+            outage > FIRST_OUTAGE_MAX && self.has_suspect(0.2)
+                || self.witnesses.has_growing_queue(self.group.has_affinity)
+                || self.witnesses.losses_for() > LOSSES_MAX
+        }
+    }
+
+    fn begin_drain(&mut self) {
+        self.delay = self.witnesses.delay(&self.sources);
+        self.drain_began = self.now;
+        self.requests.mark_backlog();
+        self.witnesses.choose(&self.sources, self.delay);
+        let drain = self.drain.insert(BacklogDrain::new(self.delay));
+        drain.hold(&self.sources, &self.witnesses, &mut self.caps);
+    }
+
+    fn continue_drain(&mut self, mut drain: BacklogDrain, seconds: f32) {
+        drain.hold(&self.sources, &self.witnesses, &mut self.caps);
+        match drain.review(
+            &self.sources,
+            &self.witnesses,
+            &self.caps,
+            &self.peers,
+            seconds,
+        ) {
+            None => self.drain = Some(drain),
+            Some(Conclusion::Queue) => {
+                self.witnesses.admit_doubtful();
+                self.caps.open(&self.sources, &self.witnesses);
+                self.witnesses.start_over();
             }
-            Some(_) | None if must_drain => (LimitPhase::Draining, scope),
-            None if may_test => match spare_backend(group) {
-                Some(spare) => (LimitPhase::Testing, Some(spare)),
-                None => return,
-            },
-            Some(_) | None => return,
-        };
-        let usual_time = |class| {
-            let before = detector.usual_time(class);
-            before.or_else(|| group.history().usual_time(class))
-        };
-        let mut active = ActiveLimit::new(evidence, phase, backend, usual_time, self.now);
-        active.add_late_classes(detector.late_classes(1));
-        self.activate(active);
-        self.log_start(group);
-    }
-
-    pub(super) fn deactivate(&mut self, conclusion: Conclusion) {
-        let Some(active) = self.active.take() else {
-            return;
-        };
-        if active.phase() == LimitPhase::Testing {
-            self.next_test = self.now + TEST_PAUSE;
-            return;
-        }
-        if conclusion == Conclusion::Refuted {
-            self.peers.note_refutation(self.now);
-        }
-        self.detectors.clear();
-        self.released = self.now + LATE_MIN;
-        if let Some(name) = self.logged_as.take() {
-            let reason = match conclusion {
-                Conclusion::Refuted => "has not become quicker with few requests",
-                Conclusion::Recovered => "no longer holds requests back",
-                Conclusion::TurnedOff => "no longer has requests_max = \"auto\"",
-            };
-            tracing::info!("group {name} {reason}: the adaptive limit has ended");
+            Some(Conclusion::QueueAndSlowdown(delay)) => {
+                self.slowdowns
+                    .accept_probes(self.witnesses.traffic(&self.sources), delay);
+                self.witnesses.admit_doubtful();
+                self.caps.open(&self.sources, &self.witnesses);
+                self.begin_slowdown();
+            }
+            Some(Conclusion::Slowdown) => self.accept_slowdown(drain.backlog_time()),
         }
     }
 
-    pub(super) fn log_start(&mut self, group: &Group) {
-        if let Some(active) = &self.active
-            && active.phase() != LimitPhase::Testing
-            && self.logged_as.is_none()
-        {
-            let state = if active.is_resumed() {
-                "was falling behind before the upgrade: the adaptive limit continues".to_owned()
-            } else {
-                let delay = active.evidence().delay.as_millis();
-                format!("is falling behind by {delay} ms: the adaptive limit has started")
+    fn accept_slowdown(&mut self, backlog_time: f32) {
+        let witnesses = self.witnesses.traffic(&self.sources);
+        let delays =
+            witnesses.map(|own| own.slower_time() - own.usual.typical_time().unwrap_or(0.0));
+        let delay = delays
+            .reduce(f32::min)
+            .unwrap_or(0.0)
+            .max(0.7 * backlog_time);
+        let pages = self.sources.all().filter(|own| {
+            self.witnesses.contains(own.source())
+                || own.is_page() && self.caps.contains(own.source())
+        });
+        self.slowdowns.accept(pages, delay);
+        if let Some(single) = self.witnesses.replace_single(&self.sources, &self.caps) {
+            let needed = self
+                .sources
+                .get(single)
+                .usual_load(delay.min(1.5 * self.delay));
+            self.caps.open(&self.sources, &self.witnesses);
+            self.caps.suspect(single, needed / 4.0);
+        } else {
+            self.caps.release(&self.sources, delay);
+        }
+        self.begin_slowdown();
+    }
+
+    fn begin_slowdown(&mut self) {
+        self.slowdowns.apply(&mut self.sources, 0.0);
+        self.requests.mark_backlog();
+        self.witnesses.start_over();
+    }
+
+    fn adjust_caps(&mut self) {
+        self.caps.update(&self.sources, &self.peers);
+        self.caps.set_floors(
+            &self.sources,
+            &self.witnesses,
+            &self.peers,
+            self.usual.is_young(),
+        );
+        if self.caps.is_settling(self.pace(), &self.peers) {
+            return self.witnesses.forget_delay();
+        }
+        match self.witnesses.verdict() {
+            PageVerdict::Prompt => self.caps.grow(
+                &self.sources,
+                &self.witnesses,
+                &self.peers,
+                self.usual.is_young(),
+            ),
+            PageVerdict::Unclear => {}
+            PageVerdict::Delayed(delay) => self.cut_caps(delay),
+        }
+    }
+
+    fn cut_caps(&mut self, delay: f32) {
+        if !self.is_active() {
+            // Patient clients would let a flood build a backlog of minutes.
+            let has_harm = self.witnesses.losses_for() > 0.0 && self.has_suspect(0.2)
+                || delay > 8.0 && self.has_suspect(0.5);
+            if !has_harm {
+                return;
+            }
+            self.delay = delay;
+        }
+        if !self.caps.cut(&self.sources, &self.witnesses, delay) {
+            self.slowdowns
+                .tolerate(self.witnesses.late_pages(&self.sources));
+            self.caps.forgive();
+            self.begin_slowdown();
+        }
+    }
+
+    fn learn(&mut self, local: &NodeFlows, seconds: f32) {
+        if !self.is_active() {
+            let weight = match self.witnesses.verdict() {
+                PageVerdict::Prompt => 1.0,
+                PageVerdict::Unclear => 0.2,
+                PageVerdict::Delayed(_) => 0.02,
             };
-            tracing::warn!(
-                "group {} {state}; to turn it off, remove requests_max = \"auto\"",
-                group.name(),
-            );
-            self.logged_as = Some(Arc::clone(group.shared_name()));
+            self.usual.learn(&local.samples, seconds, weight);
+        } else if self.usual.is_young() {
+            self.correct_usual_times();
+        }
+    }
+
+    /// Replaces the times that were learned in a queue, just after a start.
+    fn correct_usual_times(&mut self) {
+        for own in self.sources.all() {
+            let is_unsettled = !own.has_settled() && !own.may_be_polls() && own.client.is_none();
+            if (is_unsettled || self.witnesses.contains(own.source()))
+                && let Some(time) = own.time_far_below_usual()
+            {
+                let is_own = |flow: FlowId| match own.client {
+                    Some(_) => flow.client == own.client,
+                    None => {
+                        flow.url == own.url
+                            && !self
+                                .sources
+                                .clients()
+                                .any(|other| other.client == flow.client)
+                    }
+                };
+                self.usual.shorten(is_own, time);
+            }
         }
     }
 }
 
-/// Returns a backend whose requests others can take. All nodes choose the same.
-fn spare_backend(group: &Group) -> Option<BackendSlot> {
-    let mut backends = group.tiers().backends_in_use();
-    let first = backends.next()?;
-    backends.next().map(|_| first.slot)
+fn duration(seconds: f32) -> Duration {
+    Duration::try_from_secs_f32(seconds).unwrap_or_default()
 }

@@ -1,269 +1,177 @@
-//! The rules of the limit, one at a time. The scoreboard of the simulator shows what they gain.
+//! The parts of the limit, one at a time. The simulator shows what they do together.
 
-use super::detector::Detector;
+use weir_base::key_load::{DemandReport, LimitAlert, LimitReport};
+
+use super::cap::SourceCap;
+use super::caps::SourceCaps;
+use super::counts::RequestCounts;
+use super::detector::{Detector, ResponseWait};
+use super::drain::{BacklogDrain, Conclusion};
+use super::harm::{Harm, Tolerance};
+use super::peers::PeerReports;
+use super::requests::{FlowId, SentRequests};
+use super::sources::{LoadSource, Sources};
+use super::witnesses::Witnesses;
 use super::*;
 
-const USUAL: Duration = Duration::from_millis(100);
-const FIRST: BackendSlot = BackendSlot(0);
-const SECOND: BackendSlot = BackendSlot(1);
+const PAGE: FlowId = FlowId {
+    url: 1,
+    client: None,
+};
 
-fn page() -> UrlClass {
-    UrlClass::from(0)
-}
-
-fn files() -> UrlClass {
-    UrlClass::from(1)
-}
-
-fn reports() -> UrlClass {
-    UrlClass::from(3)
-}
-
-fn millis(millis: u64) -> Duration {
-    Duration::from_millis(millis)
-}
-
-fn response(client: u64, took: Duration) -> ResponseWait {
-    ResponseWait {
-        backend: FIRST,
-        has_affinity: false,
-        class: page(),
-        client: client.into(),
-        took,
-        has_response: true,
-        usual: Some(USUAL),
-        is_reliable: true,
-    }
-}
-
-/// Returns the detector after three seconds of responses, of which every fourth is abandoned by one
-/// of `lost` clients. `took` gives the milliseconds of each by its number.
-fn detector(lost: u64, took: impl Fn(u64) -> u64) -> Detector {
+/// Returns whether three seconds of responses show a queue. Every fourth is abandoned by one of
+/// `lost` clients. `took` gives the milliseconds of each by its number.
+fn shows_queue(lost: u64, took: impl Fn(u64) -> u64) -> bool {
     let mut detector = Detector::default();
     for number in 0..120 {
-        let mut sample = response(100 + number, millis(took(number)));
-        if number % 4 == 3 {
-            sample.client = (number / 4 % lost).into();
-            sample.has_response = false;
-        }
-        detector.record(&sample, millis(10_000 + 25 * number));
-    }
-    detector
-}
-
-/// Returns a limit for a delay of two seconds that began at time zero.
-fn begin(phase: LimitPhase, backend: Option<BackendSlot>) -> ActiveLimit {
-    let evidence = Evidence {
-        class: page(),
-        usual: USUAL,
-        delay: millis(2000),
-        patience: millis(2400),
-        work: USUAL,
-        bypassing: ClassSet::default(),
-        has_grown: true,
-        is_from_peer: false,
-    };
-    let unusual = [(files(), millis(2)), (reports(), millis(1500))];
-    let usual = |class| {
-        let found = unusual.iter().find(|(other, _)| *other == class);
-        Some(found.map_or(USUAL, |(_, time)| *time))
-    };
-    let mut active = ActiveLimit::new(evidence, phase, backend, usual, Duration::ZERO);
-    active.add_late_classes(ClassSet::default().with(page()));
-    active
-}
-
-/// Has the first backend work off its backlog, and respond three times after this long.
-fn drain(active: &mut ActiveLimit, took: Duration) -> Duration {
-    let mut now = Duration::ZERO;
-    for took in [millis(2000), took, took, took] {
-        let request = active.send(FIRST, page(), now).unwrap();
-        now += took;
-        active.record_response(request, took, now);
-    }
-    now
-}
-
-#[test]
-fn delay_has_grown_only_if_it_rises_more_than_once() {
-    let has_grown = |detector: Detector| detector.evidence().unwrap().has_grown;
-    assert!(has_grown(detector(3, |number| 400 + 20 * number)));
-    assert!(!has_grown(detector(3, |number| 3000 + 200 * (number % 7))));
-}
-
-#[test]
-fn evidence_needs_three_lost_clients_and_no_prompt_response() {
-    assert_eq!(detector(2, |number| 400 + 20 * number).evidence(), None);
-    let one_is_prompt = |number| {
-        if number == 116 {
-            100
+        let has_response = number % 4 != 3;
+        let client = if has_response {
+            100 + number
         } else {
-            400 + 20 * number
-        }
-    };
-    assert_eq!(detector(3, one_is_prompt).evidence(), None);
-}
-
-#[test]
-fn backend_gets_one_request_and_ever_rarer_probes_until_the_proof() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let sent: Vec<u64> = (0..12)
-        .filter(|second| {
-            let now = millis(1000 * second);
-            active.has_room(FIRST, page(), now) && active.send(FIRST, page(), now).is_some()
-        })
-        .collect();
-    assert_eq!(sent, [0, 1, 3, 7, 11]);
-    assert!(active.send(FIRST, files(), millis(11_000)).is_none());
-    assert_eq!(active.conclusion(DRAIN_MAX), Some(Conclusion::Refuted));
-}
-
-#[test]
-fn slow_responses_without_a_queue_refute_the_limit() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let now = drain(&mut active, millis(2000));
-    assert_eq!(active.conclusion(now), Some(Conclusion::Refuted));
-}
-
-#[test]
-fn class_that_has_not_met_the_delay_cannot_prove_the_limit() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let other = UrlClass::from(2);
-    active.add_late_classes(ClassSet::default().with(other));
-    for second in 0..5 {
-        let request = active.send(FIRST, other, millis(1000 * second)).unwrap();
-        active.record_response(request, USUAL, millis(1000 * second) + USUAL);
+            number / 4 % lost
+        };
+        let sample = ResponseWait {
+            scope: None,
+            class: UrlClass::from(0),
+            client: client.into(),
+            took: Duration::from_millis(took(number)),
+            has_response,
+            usual: Some(Duration::from_millis(100)),
+            is_reliable: true,
+        };
+        detector.record(&sample, Duration::from_millis(10_000 + 25 * number));
     }
-    assert_eq!(active.phase(), LimitPhase::Draining);
+    detector.evidence().is_some()
 }
 
 #[test]
-fn proved_limit_ends_if_it_has_not_helped_for_twenty_seconds() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let proved = drain(&mut active, USUAL);
-    for (seconds, conclusion) in [(19, None), (21, Some(Conclusion::Refuted))] {
-        let now = proved + millis(1000 * seconds);
-        active.note_waiting(true, now);
-        assert_eq!(active.conclusion(now), conclusion);
-    }
+fn status_needs_three_lost_clients_and_no_prompt_response() {
+    let growing = |number| 400 + 20 * number;
+    assert!(shows_queue(3, growing));
+    assert!(!shows_queue(2, growing));
+    assert!(!shows_queue(3, |number| if number == 116 {
+        100
+    } else {
+        growing(number)
+    }));
 }
 
 #[test]
-fn prompt_responses_keep_the_limit_however_patient_the_clients_are() {
-    let evidence = Evidence {
-        patience: Duration::from_secs(30),
-        ..begin(LimitPhase::Draining, None).evidence()
+fn cut_counts_as_a_success_only_after_a_prompt_request() {
+    let mut harm = Harm::default();
+    let record = |harm: &mut Harm, late_share| {
+        harm.record(
+            RequestCounts::steady(1.0, 0.1, late_share),
+            Tolerance::default(),
+            0.25,
+        );
+        (harm.is_prompt(), harm.is_delayed())
     };
-    let usual = |_| Some(USUAL);
-    let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
-    active.add_late_classes(ClassSet::default().with(page()));
-    let now = drain(&mut active, USUAL) + millis(21_000);
-    let request = active.send(FIRST, page(), now - USUAL).unwrap();
-    active.record_response(request, USUAL, now);
-    active.note_waiting(true, now);
-    assert_eq!(active.conclusion(now), None);
+    let verdicts = [1.0; 3].map(|share| record(&mut harm, share));
+    assert_eq!(verdicts, [(false, false), (false, false), (false, true)]);
+    harm.forget_delay();
+    assert!(!harm.is_prompt() && !harm.is_delayed());
+    assert_eq!(record(&mut harm, 0.0), (true, false));
 }
 
 #[test]
-fn node_that_joins_a_drain_sends_only_quick_requests_and_reports_only_its_own_need() {
-    let report = begin(LimitPhase::Draining, None).report(Duration::ZERO);
-    let mut detector = Detector::default();
-    let confirmed = [1, 2].map(|client| {
-        detector.record(&response(client, millis(900)), Duration::ZERO);
-        detector.confirm(report.unwrap(), page())
+fn cap_grows_slowly_near_the_size_that_did_harm() {
+    let mut cap = SourceCap::new(40.0, true);
+    cap.cut(40.0, 0.1, true);
+    let sizes = [(); 6].map(|()| {
+        cap.grow(1.0);
+        cap.size().round() as u32
     });
-    assert_eq!(confirmed[0], None, "one late response may be chance");
-
-    let usual = |class| (class == page()).then_some(USUAL);
-    let evidence = confirmed[1].unwrap();
-    let mut active = ActiveLimit::new(evidence, LimitPhase::Draining, None, usual, Duration::ZERO);
-    active.add_late_classes(detector.late_classes(1));
-    assert_eq!(active.report(Duration::ZERO), None);
-    assert!(!active.has_room(FIRST, reports(), Duration::ZERO));
-    let now = drain(&mut active, USUAL);
-    assert!(active.has_room(FIRST, reports(), now));
-    assert!(active.report(now).unwrap().is_proved);
-    assert_eq!(active.report(now + IDLE_MAX), None);
+    assert_eq!(sizes, [8, 14, 23, 33, 39, 41]);
 }
 
 #[test]
-fn one_slow_class_among_several_late_ones_refutes_nothing() {
-    let mut active = begin(LimitPhase::Draining, None);
-    active.add_late_classes(ClassSet::default().with(UrlClass::from(2)));
-    let now = drain(&mut active, millis(2000));
-    assert_eq!(active.conclusion(now), None);
+fn cap_below_one_pauses_between_requests() {
+    let mut cap = SourceCap::new(0.25, true);
+    cap.advance(1.0, 1.0);
+    let slots = [(); 3].map(|()| {
+        cap.advance(1.0, 0.0);
+        cap.slots()
+    });
+    assert_eq!(slots, [0, 0, 1]);
 }
 
 #[test]
-fn response_acknowledges_earlier_polls_and_resizes_the_window() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let mut now = drain(&mut active, USUAL);
-    assert_eq!(active.phase(), LimitPhase::Limiting);
-    let mut rooms = Vec::new();
-    for took in [USUAL, USUAL, millis(500), USUAL] {
-        // Only the last request of each round gets a response.
-        let round = (0..active.room(FIRST, now)).map(|_| active.send(FIRST, page(), now));
-        let last = round.flatten().fold(None, |_, request| Some(request));
-        assert_eq!(active.room(FIRST, now), 0);
-        now += took;
-        active.record_response(last.unwrap(), took, now);
-        rooms.push(active.room(FIRST, now));
+fn clients_cannot_use_up_the_caps() {
+    let mut caps = SourceCaps::default();
+    for client in 0..1000 {
+        caps.hold(LoadSource::Client(client), 0.0, true);
     }
-    assert_eq!(rooms, [4, 8, 5, 7]);
-    assert_eq!(active.conclusion(now), None);
+    caps.hold(PAGE.into(), 0.0, true);
+    assert!(caps.contains(PAGE.into()));
+    assert_eq!(caps.clients().count(), 64);
+}
+
+#[test]
+fn upload_takes_no_part_in_a_drain() {
+    let mut requests = SentRequests::default();
+    let number = requests.send(PAGE, 1.0, Some(0.1), 0.0);
+    requests.set_awaited(number, None);
+    for (is_draining, in_flight) in [(false, 1), (true, 0)] {
+        let flow = requests.review(is_draining, 60.0)[&PAGE];
+        assert_eq!(
+            (flow.in_flight as u32, flow.new.late as u32),
+            (in_flight, 0)
+        );
+    }
+}
+
+#[test]
+fn drain_without_witnesses_ends_although_its_backlog_stays() {
+    let mut sources = Sources::default();
+    let own = sources.entry(PAGE);
+    own.all.backlog = 10.0;
+    own.all.new = RequestCounts::steady(1.0, 0.1, 0.0);
+    let (witnesses, mut caps) = (Witnesses::default(), SourceCaps::default());
+    let mut drain = BacklogDrain::new(1.0);
+    drain.hold(&sources, &witnesses, &mut caps);
+    let mut review = || drain.review(&sources, &witnesses, &caps, &PeerReports::default(), 1.0);
+    let end = (1..300).find_map(|second| Some((second, review()?)));
+    assert_eq!(end, Some((181, Conclusion::Queue)));
+}
+
+#[test]
+fn nodes_together_use_the_slots_of_a_cap_and_take_turns() {
+    let report = |node| LimitReport {
+        node,
+        alert: LimitAlert::Trouble,
+        flows: vec![DemandReport {
+            url: PAGE.url,
+            client: None,
+            is_held: true,
+            cap: 4000,
+            in_flight: 0,
+            backlog: 0,
+            new: Default::default(),
+            usual: Default::default(),
+        }],
+    };
+    let shares = |now| {
+        [1, 2, 3].map(|own| {
+            let mut peers = PeerReports::default();
+            peers.set_own(own);
+            for node in (1..=3).filter(|node| *node != own) {
+                peers.receive(report(node), now);
+            }
+            peers.share(4, PAGE.into(), false, now)
+        })
+    };
     assert_eq!(
-        active.conclusion(now + millis(5000)),
-        Some(Conclusion::Recovered)
+        [0.0, 1.0, 2.0].map(shares),
+        [[1, 1, 2], [1, 2, 1], [2, 1, 1]]
     );
 }
 
 #[test]
-fn one_quick_request_passes_a_window_full_of_slow_ones() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let now = drain(&mut active, USUAL);
-    for class in [reports(), reports(), page()] {
-        assert!(active.has_room(FIRST, page(), now));
-        active.send(FIRST, class, now).unwrap();
+fn rounded_report_has_no_time_without_a_response() {
+    let mut sum = RequestCounts::steady(0.001, 1.0, 0.0);
+    for _ in 0..9 {
+        sum += RequestCounts::from_report(RequestCounts::steady(0.0004, 1.0, 0.0).to_report());
     }
-    assert!(!active.has_room(FIRST, page(), now));
-    assert!(!active.has_room(FIRST, reports(), now));
-}
-
-#[test]
-fn cache_hit_acknowledges_only_its_own_request() {
-    let mut active = begin(LimitPhase::Draining, None);
-    let hit = active.send(FIRST, page(), Duration::ZERO).unwrap();
-    active.record_response(hit, millis(2), millis(2));
-    assert!(active.is_draining(FIRST));
-
-    let now = drain(&mut active, USUAL);
-    let [first, second] = [(); 2].map(|()| active.send(FIRST, page(), now).unwrap());
-    active.record_response(second, millis(2), now);
-    assert_eq!(active.room(FIRST, now), 1);
-
-    // If it overtakes nothing, it counts, or a window could not grow for quick URLs.
-    active.send(FIRST, page(), now).unwrap();
-    active.record_response(first, millis(2), now);
-    assert_eq!(active.size([FIRST].into_iter()), 3);
-}
-
-#[test]
-fn test_succeeds_only_if_the_others_are_late_while_its_backend_is_quick() {
-    let mut active = begin(LimitPhase::Testing, Some(FIRST));
-    assert!(active.send(SECOND, page(), Duration::ZERO).is_none());
-    assert!(active.routed_classes().contains(files()));
-    assert!(!active.has_room(FIRST, files(), Duration::ZERO));
-    assert!(active.has_room(SECOND, files(), Duration::ZERO));
-    let now = drain(&mut active, USUAL);
-    active.compare(Some(millis(1000)), now);
-    assert_eq!(
-        active.phase(),
-        LimitPhase::Testing,
-        "it may have been a pause"
-    );
-    active.compare(Some(now), now + millis(2000));
-    assert_eq!(active.phase(), LimitPhase::Limiting);
-    assert!(active.send(SECOND, page(), now).is_some());
-    assert!(!active.routed_classes().contains(files()));
-    assert_eq!(active.size([SECOND].into_iter()), 1);
+    assert!(sum.typical_time().is_some_and(|time| time < 1.1));
 }

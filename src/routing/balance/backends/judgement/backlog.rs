@@ -1,8 +1,8 @@
 //! Decides whether a silent backend is only behind, which is no reason to take its traffic.
 //!
 //! Once its clients leave, a backend that works off a backlog looks like one that hangs. So it
-//! takes a reason to expect a backlog: a [flood](super::flood) at that backend, an adaptive limit
-//! that drains it, or an overload of the whole group.
+//! takes a reason to expect a backlog: a [flood](super::flood) at that backend, or an overload of
+//! the whole group.
 //!
 //! A group is overloaded if clients give up at all of its backends, or if the others fall behind
 //! just after one has failed. Then those that respond may be unable to take more, and would
@@ -71,10 +71,9 @@ pub(super) struct EndedWait<'p> {
 }
 
 /// Reports whether a backlog of its own explains why a backend does not respond.
-pub(super) fn is_only_behind(group: &Group, backend: &Backend) -> bool {
+pub(super) fn is_only_behind(backend: &Backend) -> bool {
     let history = backend.load.reputation().history();
     history.is_some_and(|history| history.flood.is_flooded())
-        || group.auto_limit().has_backlog(backend.slot)
 }
 
 /// Looks for both signs of an overload.
@@ -101,7 +100,7 @@ pub(super) fn find_overload(group: &Group, now: MilliStamp) {
         .iter()
         .any(|backend| has_failed(backend, now))
         && !overload.0.get().is_some_and(|times| times.is_decided(now))
-        && let Some(patience) = group.auto_limit().patience_in_rising_queue()
+        && let Some(patience) = group.auto_limit().watch().patience_in_rising_queue()
     {
         let sign = &overload.times().fallen_behind;
         let millis = u32::try_from(patience.as_millis()).unwrap_or(u32::MAX);

@@ -138,11 +138,6 @@ impl GroupHistory {
         self.class(class).rate.count(&self.0.rate_time, now_micros);
     }
 
-    /// Reports whether most clients of a class have left over the last minutes.
-    pub(crate) fn is_mostly_left(&self, class: UrlClass) -> bool {
-        self.class(class).waits.are_mostly_left()
-    }
-
     /// Returns the number by which other nodes know the URLs of a class.
     pub(crate) fn url_id(&self, class: UrlClass) -> u32 {
         self.0.classes.get_or_init(Box::default).id(class)
@@ -215,12 +210,6 @@ impl GroupHistory {
     /// Returns the milliseconds since any backend has responded.
     pub(super) fn silence_millis(&self, now: MilliStamp) -> u32 {
         self.0.responded.age(now)
-    }
-
-    /// Returns the time since any backend has responded to a client.
-    pub(crate) fn silence(&self, now_micros: u64) -> Duration {
-        let millis = self.silence_millis(MilliStamp::from_micros(now_micros));
-        Duration::from_millis(millis.into())
     }
 
     pub(super) fn note_unanswered(&self, now: MilliStamp) {

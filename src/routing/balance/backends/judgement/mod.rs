@@ -45,8 +45,6 @@ pub use observer::{AttemptProgress, BackendJudge, ProbedLoad};
 pub use review::review_ejections;
 pub use trust::Reputation;
 pub(super) use trust::{Reputations, SharedReputation};
-pub(super) use url_class::{
-    CLASSES, ClassSet, LATE_MIN, POLL_MILLIS_MIN, WORK_MILLIS_MIN, late_after,
-};
+pub(super) use url_class::{CLASSES, ClassSet, LATE_MIN, POLL_MILLIS_MIN, late_after};
 pub use url_class::{RequestProfile, UrlClass};
 pub use waits::ClientWait;

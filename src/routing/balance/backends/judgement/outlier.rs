@@ -117,8 +117,7 @@ impl BackendJudge<'_> {
         // After an overload, only the review can tell whether the others have caught up.
         let now = MilliStamp::from_micros(now_micros);
         let is_excused = run.cause == EjectionCause::NoResponses
-            && (is_only_behind(self.group, backend)
-                || self.group.history().overload().is_recent(now));
+            && (is_only_behind(backend) || self.group.history().overload().is_recent(now));
         let is_ejected = !is_excused
             && self.stands_out(index, &run, factor)
             && self.reserve_ejection(backend, run.cause);

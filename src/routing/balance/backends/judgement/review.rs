@@ -102,7 +102,7 @@ pub fn review_ejections(group: &Group) -> Vec<BackendSlot> {
                 backend,
                 history,
                 now,
-                is_behind: is_only_behind(group, backend),
+                is_behind: is_only_behind(backend),
                 ages: [
                     history.age(Milestone::Head, None, now),
                     history.age(Milestone::End, None, now),

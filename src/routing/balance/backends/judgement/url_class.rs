@@ -50,7 +50,7 @@ const MEMORY_MILLIS: f32 = 30_000.0;
 const FROZEN_MILLIS: u32 = 5000;
 
 /// A response that is quicker than this may come from a cache or a file, and need no worker.
-pub(crate) const WORK_MILLIS_MIN: u32 = 20;
+pub(super) const WORK_MILLIS_MIN: u32 = 20;
 
 /// A class that usually takes this long may consist of long polls.
 pub(crate) const POLL_MILLIS_MIN: u32 = 2000;
@@ -91,21 +91,12 @@ impl ClassSet {
     }
 
     #[inline]
-    pub(crate) fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    #[inline]
     pub(crate) fn contains(self, class: UrlClass) -> bool {
         self.0 >> class.index() & 1 == 1
     }
 
     pub(crate) fn with(self, class: UrlClass) -> ClassSet {
         ClassSet(self.0 | 1 << class.index())
-    }
-
-    pub(crate) fn without(self, class: UrlClass) -> ClassSet {
-        ClassSet(self.0 & !(1 << class.index()))
     }
 
     pub(crate) fn union(self, other: ClassSet) -> ClassSet {

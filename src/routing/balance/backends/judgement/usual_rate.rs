@@ -1,5 +1,5 @@
-//! How many requests a URL class has had over the last half hour. Flood control begins with that
-//! if its group gets the key in the middle of an incident.
+//! How many requests a URL class has had over the last half hour. The adaptive limit begins with
+//! that if its group gets the key in the middle of an incident.
 //!
 //! Rejected: counting responses, which misses URLs whose clients always leave; and sampling at
 //! fixed intervals, which misses the bursts of browsers. Both would later look like floods.

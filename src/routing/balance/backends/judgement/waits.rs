@@ -4,7 +4,7 @@
 //! have it all the same. So their waits are compared with the past of their URL class instead: a
 //! long wait is a failure where responses have always been prompt, and departures are timeouts if
 //! they are far more frequent than before. Long polls and type-ahead have had both from the start.
-//! Only flood control uses this for routing.
+//! Only the adaptive limit uses this for routing.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
@@ -164,11 +164,6 @@ impl UsualWaits {
         for share in [&self.overdue, &self.left, &self.recently_left] {
             share.set(0.0);
         }
-    }
-
-    /// Reports whether most clients usually leave before their responses, like those of long polls.
-    pub(super) fn are_mostly_left(&self) -> bool {
-        self.samples.load(Relaxed) >= FIRST_SAMPLES && self.left.get() > 0.5
     }
 
     /// Records a good response, which was chosen as a sample.

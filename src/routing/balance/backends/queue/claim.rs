@@ -16,8 +16,9 @@ use weir_config::Priority;
 use weir_hashing::hash_key;
 
 use crate::admission::client_limits::{ClientLimits, hash_of_customer};
-use crate::backends::judgement::{CLASSES, UrlClass, significant_segments};
+use crate::backends::judgement::{CLASSES, RequestProfile, UrlClass, significant_segments};
 use crate::route::shard::key::{Extracted, KeyRoom, KeySource, RequestView};
+use crate::table::Group;
 
 /// Number of keys that the queue of a group can distinguish.
 pub const KEYS: usize = 4096;
@@ -117,13 +118,21 @@ impl Claim {
         })
     }
 
-    /// Adds the class of the request. A claim without a key stays as it is, since fairness is off.
     #[must_use]
     pub fn with_class(mut self, class: UrlClass) -> Claim {
-        if self.name != KeyName::None {
-            self.url = class.into();
-        }
+        self.url = class.into();
         self
+    }
+
+    /// Adds the class of a request to `group`, unless fairness is off and no cap needs the class.
+    #[must_use]
+    pub fn classified(self, group: &Group, profile: Option<RequestProfile>) -> Claim {
+        match profile {
+            Some(profile) if self.name != KeyName::None || group.has_auto_limit() => {
+                self.with_class(profile.class)
+            }
+            _ => self,
+        }
     }
 
     pub(crate) fn url(&self) -> KeyIndex {

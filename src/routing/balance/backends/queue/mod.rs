@@ -1,9 +1,9 @@
 //! The queue of a group, in which requests and connections wait for capacity.
 
+mod adaptive_caps;
 pub(super) mod caps;
 pub mod claim;
 mod fair_order;
-pub(super) mod flood_slots;
 pub(super) mod loads;
 mod losses;
 pub mod scheduler;
@@ -17,5 +17,5 @@ use std::sync;
 pub use self::scheduler::{Congestion, FreedCapacity, SubqueueId};
 pub use self::upkeep::LimitUpkeep;
 pub use self::wait_queue::{
-    InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, WaiterNeeds, Wakeup, Wakeups,
+    InFlightGuard, Ticket, TicketRequest, WaitQueue, Waiter, Wakeup, Wakeups,
 };

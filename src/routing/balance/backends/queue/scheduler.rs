@@ -6,8 +6,7 @@
 //! do those that need a new connection: retries and relayed connections. For backends with HTTP/2
 //! the requests of each worker have their own subqueue, too, because only that worker can open
 //! streams on its connections. Sticky clients wait in a subqueue for their backend, which the
-//! slots at other backends do not wake. Requests that wait for the adaptive limit do not hold up
-//! the URLs that it leaves alone.
+//! slots at other backends do not wake.
 //!
 //! **One wakeup is sent for each free slot**, to the next ticket of all subqueues. More wakeups
 //! would race for the slot, and the worker that has freed it would win whatever the order says. A
@@ -19,16 +18,16 @@
 //! tickets are woken one at a time, until all subqueues are blocked.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weir_base::id::{BackendSlot, GroupSlot, WorkerId};
 use weir_config::{Priority, QueueOrder};
 
+use super::adaptive_caps::AdaptiveCaps;
 use super::caps::{Caps, Scarcity};
 use super::claim::{Claim, KeyIndex, UrlName};
 use super::fair_order::{FairOrder, Longest, NextEntry, Rank, Turn};
-use super::flood_slots::{FloodChanges, FloodSlots};
 use super::loads::KeyLoads;
 use super::losses::{GivingUp, Losses};
 
@@ -48,8 +47,6 @@ pub struct SubqueueId {
     pub worker: Option<WorkerId>,
     /// The only backend that they can use.
     pub backend: Option<BackendSlot>,
-    /// True if the adaptive limit applies to them.
-    pub is_throttled: bool,
 }
 
 impl SubqueueId {
@@ -61,7 +58,6 @@ impl SubqueueId {
             needs_new_connection: false,
             worker: None,
             backend: None,
-            is_throttled: false,
         }
     }
 
@@ -131,7 +127,7 @@ pub(crate) struct QueueScheduler<H> {
     losses: Losses,
     giving_up: GivingUp,
     caps: Caps,
-    flood_slots: FloodSlots,
+    adaptive_caps: AdaptiveCaps,
     /// The URL class that was served last. It yields to others, even with nothing in flight.
     last_url: Option<KeyIndex>,
 }
@@ -173,7 +169,7 @@ impl<H> QueueScheduler<H> {
             losses: Losses::default(),
             giving_up: GivingUp::Few,
             caps: Caps::default(),
-            flood_slots: FloodSlots::default(),
+            adaptive_caps: AdaptiveCaps::default(),
             last_url: None,
         }
     }
@@ -235,7 +231,8 @@ impl<H> QueueScheduler<H> {
 
     /// Adds a ticket. Its subqueue uses `order` from now on.
     pub(crate) fn push(&mut self, entry: QueueEntry<H>, order: QueueOrder) {
-        self.flood_slots.note_waiting(&entry.claim, entry.url);
+        self.adaptive_caps
+            .note_waiting(&entry.claim, entry.url, &self.loads);
         self.steps += 1;
         let turn = if self.is_newest_key_first(order) {
             Turn::Newest(Reverse(self.steps))
@@ -380,12 +377,7 @@ impl<H> QueueScheduler<H> {
     }
 
     /// Counts capacity that has become free at one `backend`, or for all of them.
-    pub(crate) fn release(
-        &mut self,
-        capacity: FreedCapacity,
-        units: u32,
-        backend: Option<BackendSlot>,
-    ) {
+    pub(crate) fn release(&mut self, capacity: FreedCapacity, backend: Option<BackendSlot>) {
         self.releases += 1;
         let mut is_of_use = false;
         for (id, subqueue) in &mut self.subqueues {
@@ -397,7 +389,7 @@ impl<H> QueueScheduler<H> {
         }
         if is_of_use {
             let free = &mut self.free[capacity as usize];
-            *free = free.saturating_add(units);
+            *free = free.saturating_add(1);
         }
     }
 
@@ -439,16 +431,29 @@ impl<H> QueueScheduler<H> {
         self.caps.review(&self.loads, waiting, scarcity, now_micros);
     }
 
-    pub(crate) fn set_flood_caps(&mut self, caps: BTreeMap<KeyIndex, u32>) -> FloodChanges {
-        self.flood_slots.set(caps)
+    pub(crate) fn set_adaptive_caps(&mut self, caps: BTreeMap<KeyIndex, u32>) {
+        self.adaptive_caps.set(caps);
     }
 
-    pub(crate) fn waits_for_flood_cap(&self, claim: &Claim) -> bool {
-        self.is_at_flood_cap(claim.key()) || self.is_at_flood_cap(claim.url())
+    pub(crate) fn take_adaptive_waits(&mut self) -> BTreeSet<KeyIndex> {
+        let orders = self
+            .subqueues
+            .values()
+            .flat_map(|subqueue| &subqueue.waiting);
+        for entry in orders.flat_map(|order| order.fronts(KEYS_REVIEWED)) {
+            self.adaptive_caps
+                .note_waiting(&entry.claim, entry.url, &self.loads);
+        }
+        self.adaptive_caps.take_waits()
     }
 
-    pub(crate) fn flood_name(&self, key: KeyIndex) -> Option<String> {
-        self.flood_slots.name(key)
+    pub(crate) fn waits_for_adaptive_cap(&self, claim: &Claim) -> bool {
+        self.adaptive_caps.is_reached(claim.key(), &self.loads)
+            || self.adaptive_caps.is_reached(claim.url(), &self.loads)
+    }
+
+    pub(crate) fn capped_name(&self, key: KeyIndex) -> Option<String> {
+        self.adaptive_caps.name(key)
     }
 
     pub(crate) fn is_starving(&self) -> bool {
@@ -516,12 +521,7 @@ impl<H> QueueScheduler<H> {
     }
 
     fn is_at_cap(&self, key: KeyIndex) -> bool {
-        self.is_at_flood_cap(key) || self.caps.is_reached(key, &self.loads)
-    }
-
-    fn is_at_flood_cap(&self, key: KeyIndex) -> bool {
-        let cap = self.flood_slots.get(key);
-        cap.is_some_and(|cap| self.loads.get(key) >= cap)
+        self.adaptive_caps.is_reached(key, &self.loads) || self.caps.is_reached(key, &self.loads)
     }
 
     fn update_order(&mut self, now_micros: u64) {

@@ -43,7 +43,6 @@ struct ContendedGroup {
 impl LimitUpkeep {
     /// Looks after a group until its queue and its adaptive limit are at rest.
     pub fn watch(&mut self, group: &Group) {
-        group.auto_limit().end_if_turned_off(group);
         let known = self.groups.get(&group.slot());
         let scarcity = match known {
             Some(known) if known.is_current => known.scarcity,
@@ -115,8 +114,8 @@ impl ContendedGroup {
     fn review(&mut self, now_micros: u64) -> bool {
         self.is_current = false;
         self.limit.run_timers(now_micros);
-        // A queue in the backends makes all requests long, so flood control decides instead.
-        let is_adaptive = self.limit.is_active() || self.queue.has_flood_caps();
+        // A queue in the backends makes all requests long, so the adaptive limit decides instead.
+        let is_adaptive = self.queue.has_adaptive_caps();
         let scarcity = (self.scarcity.places > 0 || !is_adaptive).then_some(self.scarcity);
         self.queue.review_caps(scarcity, now_micros);
         self.queue.is_contended()

@@ -14,7 +14,7 @@
 //! Releases are not counted while nothing waits. So the first ticket of a subqueue is woken at
 //! once, because there may be free capacity, and so are the next ones until a wakeup finds none.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::{Debug, Formatter};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{OnceLock, PoisonError};
@@ -30,7 +30,6 @@ use super::sync::{Arc, Mutex, MutexGuard};
 use crate::backends::limit::LimitReached;
 use crate::backends::queue::caps::Scarcity;
 use crate::backends::queue::claim::{Claim, KeyIndex, UrlName};
-use crate::backends::queue::flood_slots::FloodChanges;
 use crate::backends::queue::loads::KeyLoads;
 use crate::backends::queue::scheduler::{Congestion, FreedCapacity, SubqueueId};
 use crate::backends::queue::scheduler::{QueueEntry, QueueScheduler};
@@ -51,7 +50,7 @@ struct Queue {
     watcher: OnceLock<Waker>,
     /// Changed only while `scheduler` is locked.
     has_caps: AtomicBool,
-    has_flood_caps: AtomicBool,
+    has_adaptive_caps: AtomicBool,
     /// The requests that were rejected for lack of capacity, by priority.
     rejected: [AtomicU64; Priority::ALL.len()],
 }
@@ -67,13 +66,6 @@ pub struct TicketRequest {
     pub order: QueueOrder,
     /// The time, on a clock that all workers share.
     pub now_micros: u64,
-}
-
-/// The parts of a [`SubqueueId`] that can change during a wait.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct WaiterNeeds {
-    pub backend: Option<BackendSlot>,
-    pub is_throttled: bool,
 }
 
 /// The owner of a ticket.
@@ -113,7 +105,7 @@ impl Default for Queue {
             loads,
             watcher: OnceLock::new(),
             has_caps: AtomicBool::new(false),
-            has_flood_caps: AtomicBool::new(false),
+            has_adaptive_caps: AtomicBool::new(false),
             rejected: Default::default(),
         }
     }
@@ -148,34 +140,42 @@ impl WaitQueue {
 
     #[inline]
     pub(crate) fn has_caps(&self) -> bool {
-        self.0.has_caps.load(Relaxed) || self.has_flood_caps()
+        self.0.has_caps.load(Relaxed) || self.has_adaptive_caps()
     }
 
     #[inline]
-    pub(crate) fn has_flood_caps(&self) -> bool {
-        self.0.has_flood_caps.load(Relaxed)
+    pub(crate) fn has_adaptive_caps(&self) -> bool {
+        self.0.has_adaptive_caps.load(Relaxed)
     }
 
-    /// Sets the most requests that each flood may have in flight.
-    pub(crate) fn set_flood_caps(&self, caps: BTreeMap<KeyIndex, u32>) -> FloodChanges {
-        let mut changes = FloodChanges::default();
-        if self.has_flood_caps() || !caps.is_empty() {
+    /// Sets the most requests in flight that the adaptive limit permits to clients and URL classes.
+    pub(crate) fn set_adaptive_caps(&self, caps: BTreeMap<KeyIndex, u32>) {
+        if self.has_adaptive_caps() || !caps.is_empty() {
             self.change(|scheduler| {
-                self.0.has_flood_caps.store(!caps.is_empty(), Relaxed);
-                changes = scheduler.set_flood_caps(caps);
+                self.0.has_adaptive_caps.store(!caps.is_empty(), Relaxed);
+                scheduler.set_adaptive_caps(caps);
             });
         }
-        changes
     }
 
-    /// Returns whether this client or URL class has reached a cap of flood control.
-    pub(crate) fn waits_for_flood_cap(&self, claim: &Claim) -> bool {
-        self.has_flood_caps() && self.lock().waits_for_flood_cap(claim)
+    /// Returns the clients and URL classes whose requests have waited for such a cap since the
+    /// last call.
+    pub(crate) fn take_adaptive_waits(&self) -> BTreeSet<KeyIndex> {
+        if self.has_adaptive_caps() {
+            self.lock().take_adaptive_waits()
+        } else {
+            BTreeSet::new()
+        }
     }
 
-    /// Returns the name of a flood, once one of its requests has waited.
-    pub(crate) fn flood_name(&self, key: KeyIndex) -> Option<String> {
-        self.lock().flood_name(key)
+    /// Returns whether this client or URL class has reached a cap of the adaptive limit.
+    pub(crate) fn waits_for_adaptive_cap(&self, claim: &Claim) -> bool {
+        self.has_adaptive_caps() && self.lock().waits_for_adaptive_cap(claim)
+    }
+
+    /// Returns the name of a capped key, once one of its requests has waited.
+    pub(crate) fn capped_name(&self, key: KeyIndex) -> Option<String> {
+        self.lock().capped_name(key)
     }
 
     pub(crate) fn in_flight(&self, key: KeyIndex) -> u32 {
@@ -299,30 +299,18 @@ impl WaitQueue {
     /// Offers a unit of capacity that has become free.
     #[inline]
     pub fn release(&self, capacity: FreedCapacity) {
-        self.release_many(capacity, 1);
+        fence(SeqCst);
+        if !self.is_empty() {
+            self.change(|scheduler| scheduler.release(capacity, None));
+        }
     }
 
     /// Offers a unit of capacity to the requests that can use `backend`.
     #[inline]
     pub fn release_at(&self, capacity: FreedCapacity, backend: BackendSlot) {
-        self.release_many_at(capacity, 1, backend);
-    }
-
-    /// Offers several units of capacity to the requests that can use `backend`.
-    #[inline]
-    pub fn release_many_at(&self, capacity: FreedCapacity, units: u32, backend: BackendSlot) {
         fence(SeqCst);
         if !self.is_empty() {
-            self.change(|scheduler| scheduler.release(capacity, units, Some(backend)));
-        }
-    }
-
-    /// Offers several units of capacity.
-    #[inline]
-    pub fn release_many(&self, capacity: FreedCapacity, units: u32) {
-        fence(SeqCst);
-        if !self.is_empty() {
-            self.change(|scheduler| scheduler.release(capacity, units, None));
+            self.change(|scheduler| scheduler.release(capacity, Some(backend)));
         }
     }
 
@@ -456,11 +444,11 @@ impl Ticket {
             .change(|scheduler| scheduler.put_back(entry, wakeup.releases));
     }
 
-    /// Like [`wait_again`](Self::wait_again), for a holder whose needs may have changed.
-    pub fn wait_for(&mut self, needs: WaiterNeeds, wakeup: &Wakeup) {
+    /// Like [`wait_again`](Self::wait_again), for a holder that can now use only this `backend`, or
+    /// else any.
+    pub fn wait_for(&mut self, backend: Option<BackendSlot>, wakeup: &Wakeup) {
         let subqueue = SubqueueId {
-            backend: needs.backend,
-            is_throttled: needs.is_throttled,
+            backend,
             ..self.entry.subqueue
         };
         if self.entry.subqueue == subqueue {

@@ -11,8 +11,7 @@ use weir_config::{Priority, QueueOrder};
 use crate::backends::limit::{LimitCounter, Limited};
 use crate::backends::queue::claim::{Claim, UrlName};
 use crate::backends::queue::{
-    FreedCapacity, SubqueueId, Ticket, TicketRequest, WaitQueue, Waiter, WaiterNeeds, Wakeup,
-    Wakeups,
+    FreedCapacity, SubqueueId, Ticket, TicketRequest, WaitQueue, Waiter, Wakeup, Wakeups,
 };
 
 pub(super) const SUBQUEUE: SubqueueId = SubqueueId::new(GroupSlot(0));
@@ -232,7 +231,7 @@ fn place_at_a_backend_wakes_only_those_who_can_use_it() {
     assert!(woken.len() == 1 && second.is_woken_by(&woken[0]));
 
     // Its backend has gone down, so any other will do.
-    second.wait_for(WaiterNeeds::default(), &woken[0]);
+    second.wait_for(None, &woken[0]);
     second.wait_again(&worker.woken()[0]);
     assert!(!worker.queue.has_subqueue(at(2)));
     worker

@@ -68,7 +68,9 @@ impl Group {
 
     /// Frees places together, and returns the requests that get them. They stay in flight.
     fn free(&mut self, places: u32) -> Vec<u32> {
-        self.queue.release_many(FreedCapacity::Request, places);
+        for _ in 0..places {
+            self.queue.release(FreedCapacity::Request);
+        }
         self.handle_wakeups(places as usize)
     }
 

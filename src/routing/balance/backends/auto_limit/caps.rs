@@ -1,0 +1,454 @@
+//! The caps of a group: they grow while the pages are prompt, and are cut when they are late. Times
+//! are in seconds.
+
+use std::collections::BTreeMap;
+
+use super::cap::SourceCap;
+use super::peers::PeerReports;
+use super::requests::late_after;
+use super::sources::{LoadSource, RECENT, SourceTraffic, Sources};
+use super::witnesses::{WitnessPace, Witnesses};
+
+/// Further clients count for their URL classes, which can always get a cap.
+const CLIENT_CAPS_MAX: usize = 64;
+
+/// The shares that a series of cuts leaves. If the pages are still late then, they have slowed
+/// down.
+const CUTS: [f32; 5] = [0.7, 0.5, 0.2, 0.2, 0.0];
+
+/// So many cuts of a series hit only floods, if there are any.
+const FLOOD_CUTS: usize = 3;
+
+/// The longest wait for a cut to take effect, or for a witness to confirm a size.
+const WAIT_MAX: f32 = 15.0;
+
+/// Requests that usually take less cannot be long polls, so their usual load has done no harm.
+const QUICK: f32 = 0.5;
+
+#[derive(Default)]
+pub(super) struct SourceCaps {
+    caps: BTreeMap<LoadSource, SourceCap>,
+    /// The number of cuts in this series.
+    cuts: usize,
+    since_cut: f32,
+    /// The time since the requests in flight have fallen to the last cut.
+    settled_for: Option<f32>,
+}
+
+struct Suspect {
+    source: LoadSource,
+    load: f32,
+    is_flood: bool,
+}
+
+/// How quickly a cap may grow.
+struct CapGrowth {
+    /// The least time between two raises.
+    wait: f32,
+    /// A witness must have been prompt this long after the last raise.
+    confirmation: f32,
+    /// The largest raise, as a share of the size.
+    step_max: f32,
+}
+
+impl SourceCaps {
+    pub(super) fn is_empty(&self) -> bool {
+        self.caps.is_empty()
+    }
+
+    pub(super) fn contains(&self, source: LoadSource) -> bool {
+        self.caps.contains_key(&source)
+    }
+
+    pub(super) fn get(&self, source: LoadSource) -> Option<&SourceCap> {
+        self.caps.get(&source)
+    }
+
+    pub(super) fn is_flood(&self, source: LoadSource) -> bool {
+        self.get(source).is_some_and(SourceCap::is_flood)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (LoadSource, &SourceCap)> {
+        self.caps.iter().map(|(source, cap)| (*source, cap))
+    }
+
+    pub(super) fn clients(&self) -> impl Iterator<Item = u16> {
+        self.caps.keys().filter_map(|source| source.client())
+    }
+
+    pub(super) fn insert(&mut self, source: LoadSource, cap: SourceCap) {
+        if source.client().is_none() || self.clients().count() < CLIENT_CAPS_MAX {
+            self.caps.entry(source).or_insert(cap);
+        }
+    }
+
+    /// Reports whether a source may be late by itself, because nothing shows that it is unchanged.
+    pub(super) fn may_be_costly(&self, source: LoadSource) -> bool {
+        self.get(source).is_some_and(|cap| {
+            cap.is_flood() || !cap.has_floor() && (cap.is_held() || cap.harmful().is_some())
+        })
+    }
+
+    /// Lets these `seconds` pass. `waits` reports whether a source has waited on this node.
+    pub(super) fn advance(
+        &mut self,
+        sources: &Sources,
+        peers: &PeerReports,
+        waits: impl Fn(LoadSource) -> bool,
+        seconds: f32,
+    ) {
+        for (source, cap) in &mut self.caps {
+            cap.advance(seconds, sources.get(*source).all.new.busy);
+            if waits(*source) {
+                cap.note_wait();
+            } else if peers.holds(*source) {
+                cap.note_wait_elsewhere();
+            }
+        }
+        self.since_cut += seconds;
+        let has_backlog = self.iter().any(|(source, cap)| {
+            let own = sources.get(source);
+            // Long polls would take a minute to end.
+            let is_awaited = cap.is_flood() || !own.may_be_polls() || self.since_cut < RECENT;
+            cap.harmful().is_some() && is_awaited && own.all.in_flight > cap.size()
+        });
+        if self.settled_for.is_some() || self.since_cut > WAIT_MAX || !has_backlog {
+            *self.settled_for.get_or_insert(0.0) += seconds;
+        }
+    }
+
+    /// Sets the cap of a source during a drain. `is_flood` counts only for a new one.
+    pub(super) fn hold(&mut self, source: LoadSource, size: f32, is_flood: bool) {
+        self.insert(source, SourceCap::new(size, is_flood));
+        if let Some(cap) = self.caps.get_mut(&source) {
+            cap.resize(size);
+            cap.set_floor(0.0);
+        }
+    }
+
+    /// Sets the first sizes after a drain that has made the `witnesses` prompt.
+    pub(super) fn open(&mut self, sources: &Sources, witnesses: &Witnesses) {
+        self.cuts = 0;
+        self.since_cut = 0.0;
+        for (source, cap) in &mut self.caps {
+            let own = sources.get(*source);
+            let load = own.usual_load(0.0);
+            if witnesses.contains(*source) && own.recent.prompt > 0.3 {
+                cap.open((2.0 * load).clamp(2.0, 4.0), 1.0);
+            } else {
+                cap.open(load.clamp(0.25, 1.0), 0.0);
+            }
+        }
+    }
+
+    /// Makes room for the usual requests of each source, in a slowdown by this `delay`.
+    pub(super) fn release(&mut self, sources: &Sources, delay: f32) {
+        self.cuts = 0;
+        for (source, cap) in &mut self.caps {
+            cap.clear_blame();
+            cap.resize(
+                cap.size()
+                    .max(3.0 * sources.get(*source).usual_load(delay) + 1.0),
+            );
+        }
+    }
+
+    /// Lets all caps grow quickly again, because cutting them has not helped.
+    pub(super) fn forgive(&mut self) {
+        self.cuts = 0;
+        for cap in self.caps.values_mut() {
+            if !cap.is_flood() {
+                cap.clear_blame();
+            }
+            cap.resize(cap.size().max(1.0));
+        }
+    }
+
+    /// Treats a source as a flood, whose cap grows from this `size`.
+    pub(super) fn suspect(&mut self, source: LoadSource, size: f32) {
+        if let Some(cap) = self.caps.get_mut(&source) {
+            cap.resize(size.max(cap.size()));
+            cap.set_flood(true);
+        }
+    }
+
+    /// Ends the caps that are not needed, and gives one to a further flood.
+    pub(super) fn update(&mut self, sources: &Sources, peers: &PeerReports) {
+        self.caps.retain(|_, cap| !cap.is_over());
+        // Each node decides by itself, so their caps would drift apart.
+        if self.since_cut > 3.0 * peers.lag() {
+            for (source, cap) in &mut self.caps {
+                cap.raise_to(peers.cap(*source).unwrap_or(0.0) / 1.5);
+            }
+        }
+        if self.caps.values().any(SourceCap::is_held) || peers.hold_any() {
+            for (source, own) in sources.iter() {
+                if own.all.in_flight > 1.5 && !self.contains(source) && sources.stands_out(source) {
+                    self.insert(source, SourceCap::new(own.all.in_flight, true));
+                }
+            }
+        }
+    }
+
+    /// Reserves the usual load for each witness that has been as quick as usual.
+    pub(super) fn set_floors(
+        &mut self,
+        sources: &Sources,
+        witnesses: &Witnesses,
+        peers: &PeerReports,
+        is_young: bool,
+    ) {
+        let quickest = witnesses.pace(sources).map(|pace| pace.time);
+        for own in witnesses.traffic(sources) {
+            if let Some(cap) = self.caps.get_mut(&own.source())
+                && !cap.has_floor()
+                && !own.may_be_polls()
+                && own.recent.prompt > 0.5
+                && own.recent.late_share() < 0.4
+            {
+                let load = own.usual_load(0.0);
+                let nodes = if cap.is_flood() { 0.0 } else { peers.count() };
+                let floor = 2.0 * (load + load.sqrt()) + 1.0 + nodes;
+                if own.usual.mean_time() < QUICK {
+                    cap.raise_to(floor);
+                    cap.set_floor(floor);
+                } else {
+                    // That load may have included a queue, or have been short polls.
+                    let is_slow = own
+                        .base
+                        .zip(quickest)
+                        .is_some_and(|(base, quickest)| base > 2.0 * quickest);
+                    let is_doubtful = is_young || is_slow || own.client.is_some();
+                    cap.set_floor(if is_doubtful { 1.0 } else { floor });
+                }
+            }
+        }
+    }
+
+    /// Reports whether the witnesses may still be late from before the last cut.
+    pub(super) fn is_settling(&self, pace: WitnessPace, peers: &PeerReports) -> bool {
+        let needed = late_after(pace.time) + peers.lag() + 0.5;
+        self.cuts > 0 && self.settled_for.is_none_or(|time| time < needed)
+    }
+
+    /// Raises each cap that is reached, once a witness has been prompt beside its present size.
+    pub(super) fn grow(
+        &mut self,
+        sources: &Sources,
+        witnesses: &Witnesses,
+        peers: &PeerReports,
+        is_young: bool,
+    ) {
+        let known_pace = witnesses.pace(sources);
+        let pace = known_pace.unwrap_or(WitnessPace::UNKNOWN);
+        let has_short_queue =
+            known_pace.is_some() && witnesses.traffic(sources).all(is_in_short_queue);
+        let has_waiting_page = witnesses.traffic(sources).any(|own| {
+            let needed = 1.5 * own.usual_load(0.0) + 1.0;
+            let cap = self.get(own.source());
+            cap.is_some_and(|cap| !cap.is_flood() && cap.is_reached() && cap.size() < needed)
+        });
+        let is_calm = witnesses.prompt_for() > RECENT && self.since_cut > 2.0 * RECENT;
+        for (source, cap) in &mut self.caps {
+            let own = sources.get(*source);
+            let growth = CapGrowth::new(cap, &own, pace, peers, is_young);
+            // Only a request that was sent after the last raise can confirm it.
+            let is_confirmed = cap.age() - witnesses.since_prompt() > growth.confirmation
+                || known_pace.is_none()
+                || cap.age() > WAIT_MAX;
+            if cap.age() < growth.wait || !is_confirmed {
+                continue;
+            }
+            self.cuts = 0;
+            let is_in_turn =
+                !cap.is_flood() || !has_waiting_page && own.all.in_flight <= cap.size() + 1.5;
+            // Many nodes need a few slots to take turns with.
+            let spare = if own.time() < 1.0 { peers.count() } else { 0.0 };
+            if cap.is_reached() && is_in_turn && cap.size() < 2.0 * own.load() + 1.0 + spare {
+                cap.set_flood(cap.is_flood() || is_calm && is_slower(&own));
+                cap.grow(if has_short_queue {
+                    0.1
+                } else {
+                    growth.step_max
+                });
+            } else if is_calm
+                && !cap.is_held()
+                && own.recent.sent > 2.0
+                && !own.is_surging()
+                && !is_slower(&own)
+            {
+                cap.set_flood(false);
+            }
+        }
+    }
+
+    /// Cuts the caps of the likeliest causes of a `delay`. Returns false if none is left.
+    pub(super) fn cut(&mut self, sources: &Sources, witnesses: &Witnesses, delay: f32) -> bool {
+        let mut suspects = self.blame(sources, witnesses, delay, true);
+        if suspects.is_empty() && self.cuts > 0 && witnesses.losses_for() > 0.0 {
+            // Long polls that have turned into work can pass for quick pages.
+            suspects = self.blame(sources, witnesses, delay, false);
+            for suspect in &suspects {
+                if let Some(cap) = self.caps.get_mut(&suspect.source) {
+                    cap.set_floor(f32::MIN_POSITIVE);
+                }
+            }
+        }
+        let Some(&share) = CUTS.get(self.cuts) else {
+            return false;
+        };
+        let has_backlog = self
+            .iter()
+            .any(|(source, cap)| cap.is_flood() && sources.get(source).load() > 0.3);
+        let is_spent =
+            |suspect: &Suspect| self.get(suspect.source).is_some_and(SourceCap::is_smallest);
+        if suspects.iter().all(is_spent) && self.cuts > 0 && !has_backlog {
+            return false;
+        }
+        for Suspect {
+            source,
+            load,
+            is_flood,
+        } in suspects
+        {
+            // A flood that had no cap has built up a backlog.
+            let share = match self.get(source).map(SourceCap::harmful) {
+                None => 0.1,
+                Some(None) => share.min(0.5),
+                Some(Some(_)) => share,
+            };
+            self.insert(source, SourceCap::new(load, is_flood));
+            if let Some(cap) = self.caps.get_mut(&source) {
+                cap.set_flood(cap.is_flood() || is_flood);
+                cap.cut(load, share, self.cuts == 0);
+            }
+        }
+        self.cuts += 1;
+        self.since_cut = 0.0;
+        self.settled_for = None;
+        true
+    }
+
+    /// Returns the floods, or else the largest sources that are held back.
+    fn blame(
+        &mut self,
+        sources: &Sources,
+        witnesses: &Witnesses,
+        delay: f32,
+        keeps_floors: bool,
+    ) -> Vec<Suspect> {
+        let suspects = sources.iter().filter_map(|(source, own)| {
+            let cap = self.get(source);
+            let load = own.load();
+            let is_held = cap.is_some_and(SourceCap::is_held);
+            let is_flood = self.is_flood(source) && (is_held || load > 1.0)
+                || (cap.is_none() || source.client().is_some()) && sources.stands_out(source);
+            let is_suspect = is_flood || is_held && !witnesses.is_late_alone(source);
+            let can_shrink = cap.is_none_or(SourceCap::is_above_floor)
+                || !keeps_floors && own.usual.mean_time() > QUICK / 2.0;
+            let is_in_queue = load > 0.6 && own.time() > delay / 3.0;
+            (is_suspect && can_shrink && is_in_queue).then_some(Suspect {
+                source,
+                load,
+                is_flood,
+            })
+        });
+        let (mut floods, mut others): (Vec<_>, Vec<_>) =
+            suspects.partition(|suspect| suspect.is_flood);
+        keep_largest(&mut floods, 0.25);
+        let are_cleared = self.cuts == 0 && floods.iter().all(|flood| self.is_below_harm(flood));
+        if !floods.is_empty() && self.cuts < FLOOD_CUTS && !are_cleared {
+            return floods;
+        }
+        if !others.iter().all(|other| self.is_below_harm(other)) {
+            let cleared: Vec<_> = others
+                .extract_if(.., |other| self.is_below_harm(other))
+                .collect();
+            for suspect in cleared {
+                self.caps
+                    .entry(suspect.source)
+                    .and_modify(SourceCap::clear_blame);
+            }
+        }
+        keep_largest(&mut others, 0.7);
+        floods.extend(others);
+        floods
+    }
+
+    /// Reports whether a suspect stays below the load that was blamed before. It may only be polls.
+    fn is_below_harm(&self, suspect: &Suspect) -> bool {
+        self.get(suspect.source).is_some_and(|cap| {
+            let load = if suspect.is_flood {
+                suspect.load
+            } else {
+                suspect.load.min(cap.size())
+            };
+            cap.harmful().is_some_and(|harmful| load < 0.8 * harmful)
+        })
+    }
+}
+
+impl CapGrowth {
+    fn new(
+        cap: &SourceCap,
+        own: &SourceTraffic,
+        pace: WitnessPace,
+        peers: &PeerReports,
+        is_young: bool,
+    ) -> CapGrowth {
+        // Just after a start, a flood may have become usual.
+        let is_doubtful = is_young && own.time() > 2.0 * pace.time;
+        let is_page = cap.has_floor() && !cap.is_flood() && !is_doubtful;
+        let mut growth = CapGrowth {
+            wait: pace.round() + peers.lag(),
+            confirmation: peers.lag()
+                + if is_page {
+                    pace.time
+                } else {
+                    late_after(pace.time)
+                },
+            step_max: 1.0,
+        };
+        let time = own.time();
+        let usual = own.usual.mean_time().max(own.base.unwrap_or(0.0));
+        if !is_page
+            && (is_doubtful || cap.is_flood() || cap.harmful().is_some() || time > 2.0 * usual)
+        {
+            // Costly requests must fill their slots before a witness can show what they do.
+            let is_rare = cap.is_flood()
+                && cap.harmful().is_some()
+                && !own.may_be_polls()
+                && cap.size() < 4.0;
+            growth.wait = growth.wait.max(time.min(if is_rare { 12.0 } else { 3.0 }));
+            // An overshoot lasts as long as they take.
+            if !own.may_be_polls() && (cap.size() < 8.0 || time < 10.0) {
+                growth.step_max = (2.0 / time).clamp(0.25, 1.0);
+            }
+        }
+        growth
+    }
+}
+
+/// Reports whether a witness has become slower, although it is not late yet.
+fn is_in_short_queue(own: &SourceTraffic) -> bool {
+    let times = own.recent.typical_time().zip(own.base);
+    times.is_some_and(|(time, base)| time > 1.5 * base + 0.05)
+}
+
+/// Reports whether the requests of a source are late by themselves, while the pages are prompt.
+fn is_slower(own: &SourceTraffic) -> bool {
+    own.recent.late_share() > 0.8
+        && own.recent.late > 1.5
+        && own.all.backlog < 0.5
+        && own.tolerance.late < 0.3
+        && own.base.is_some_and(|base| own.time() > late_after(base))
+}
+
+/// Keeps those with at least this `share` of the largest load.
+fn keep_largest(suspects: &mut Vec<Suspect>, share: f32) {
+    let largest = suspects
+        .iter()
+        .map(|suspect| suspect.load)
+        .fold(0.0, f32::max);
+    suspects.retain(|suspect| suspect.load >= share * largest);
+}

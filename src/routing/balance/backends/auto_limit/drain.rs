@@ -1,0 +1,284 @@
+//! Holds back all requests that may wait in a queue, until the backends have caught up. Times are
+//! in seconds.
+//!
+//! Each witness keeps a request in flight as a probe. If those become prompt, there was a queue.
+//! If they stay late in idle backends, the backends have become slower.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::caps::SourceCaps;
+use super::counts::RequestCounts;
+use super::peers::PeerReports;
+use super::requests::late_after;
+use super::sources::{LoadSource, SourceTraffic, Sources};
+use super::witnesses::{WitnessPace, Witnesses};
+
+/// A drain ends after this time, or after the second without a response.
+const DRAIN_MAX: f32 = 180.0;
+const SILENCE_MAX: f32 = 15.0;
+
+/// If no probe has been sent for this long, the clients with caps may be the only ones.
+const IDLE_MAX: f32 = 5.0;
+
+/// The backlog counts as gone at this share, because a few requests may hang.
+const BACKLOG_LEFT: f32 = 0.1;
+
+#[derive(Default)]
+pub(super) struct BacklogDrain {
+    /// By how much the witnesses were delayed at its start.
+    delay: f32,
+    age: f32,
+    /// The time since the last response, and since a probe was last in flight.
+    silence: f32,
+    idle: f32,
+    backlog: DrainBacklog,
+    probes: DrainProbes,
+}
+
+/// The requests from before the drain.
+#[derive(Default)]
+struct DrainBacklog {
+    /// Sources that would pass for long polls if they were not piling up.
+    piling: BTreeSet<LoadSource>,
+    /// The most requests that each source has had in the backends, and that all have.
+    largest: BTreeMap<LoadSource, f32>,
+    largest_total: f32,
+    left: f32,
+    /// The age of the drain when nearly all had ended, and when those of each source had.
+    nearly_gone_at: Option<f32>,
+    gone_at: Option<f32>,
+}
+
+/// The requests that the witnesses have sent during the drain.
+#[derive(Default)]
+struct DrainProbes {
+    sent: f32,
+    has_response: bool,
+    /// The prompt ones of each witness since its last late one.
+    prompt: BTreeMap<LoadSource, f32>,
+    /// Those that were judged after the backlog had gone, and their least delay.
+    clean: RequestCounts,
+    least_delay: Option<f32>,
+}
+
+/// What a drain has shown.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Conclusion {
+    Queue,
+    /// There was a queue, but this delay has remained.
+    QueueAndSlowdown(f32),
+    Slowdown,
+}
+
+impl BacklogDrain {
+    pub(super) fn new(delay: f32) -> BacklogDrain {
+        BacklogDrain {
+            delay,
+            ..BacklogDrain::default()
+        }
+    }
+
+    /// Returns how long the requests from before have taken, if they have ended.
+    pub(super) fn backlog_time(&self) -> f32 {
+        self.backlog.nearly_gone_at.unwrap_or(0.0)
+    }
+
+    /// Sets the caps of all sources, including those that have appeared since the start.
+    pub(super) fn hold(&self, sources: &Sources, witnesses: &Witnesses, caps: &mut SourceCaps) {
+        for (source, own) in sources.iter() {
+            let probes = if witnesses.contains(source) {
+                self.witness_slots(own, witnesses.traffic(sources).count())
+            } else if !caps.contains(source) && self.bypasses_queue(own) {
+                continue;
+            } else if source.client().is_some() && !own.is_page() {
+                f32::from(self.idle > IDLE_MAX)
+            } else {
+                f32::from(own.is_page() && !caps.is_flood(source))
+            };
+            caps.hold(source, probes, sources.stands_out(source));
+        }
+    }
+
+    /// Lets these `seconds` pass. Returns what the drain has shown, once it is over.
+    pub(super) fn review(
+        &mut self,
+        sources: &Sources,
+        witnesses: &Witnesses,
+        caps: &SourceCaps,
+        peers: &PeerReports,
+        seconds: f32,
+    ) -> Option<Conclusion> {
+        let work = self.backlog.find_work(sources, caps);
+        let has_ended = self.backlog.record(&work);
+        let probing = witnesses.traffic(sources);
+        let new: RequestCounts = probing.clone().map(|own| own.all.new).sum();
+        let in_flight: f32 = probing
+            .clone()
+            .map(|own| own.all.in_flight - own.all.backlog)
+            .sum();
+        let has_response =
+            new.responses > 0.0 || work.iter().any(|own| own.all.new.responses > 0.0);
+        self.age += seconds;
+        self.silence = if has_response {
+            0.0
+        } else {
+            self.silence + seconds
+        };
+        self.idle = if in_flight + new.sent > 0.0 {
+            0.0
+        } else {
+            self.idle + seconds
+        };
+        // The other nodes have yet to join.
+        if self.age <= 2.0 * peers.lag() {
+            self.probes.sent = in_flight;
+            return None;
+        }
+        self.probes.record(probing.clone(), in_flight);
+        // Backends may work on requests that this node no longer awaits. A probe waits behind
+        // those.
+        if self.probes.has_response || self.idle > IDLE_MAX {
+            self.backlog.note_end(has_ended, self.age);
+        }
+        let Some(pace) = witnesses.pace(sources) else {
+            let is_over = self.backlog.gone_at.is_some()
+                || self.silence > SILENCE_MAX
+                || self.age > DRAIN_MAX;
+            return is_over.then_some(Conclusion::Queue);
+        };
+        if let Some(gone_at) = self.backlog.gone_at {
+            self.probes
+                .record_clean(probing, self.age > gone_at + late_after(pace.time));
+        }
+        self.conclusion(sources, pace, peers)
+    }
+
+    fn conclusion(
+        &self,
+        sources: &Sources,
+        pace: WitnessPace,
+        peers: &PeerReports,
+    ) -> Option<Conclusion> {
+        let DrainProbes {
+            clean, least_delay, ..
+        } = self.probes;
+        let prompt: f32 = self.probes.prompt.values().sum();
+        let judged_after = late_after(pace.time) + peers.lag();
+        let is_over = self.backlog.gone_at.is_some_and(|gone_at| {
+            let waited = self.age - gone_at - judged_after;
+            clean.late > 1.5 && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
+                || waited > judged_after + 4.0 * pace.interval + 2.0
+        });
+        if prompt > 1.5 && self.age > judged_after + 0.5
+            || is_over && (prompt + clean.prompt > 0.5 || clean.late < 0.5)
+        {
+            return Some(Conclusion::Queue);
+        }
+        if is_over
+            && let Some(delay) = least_delay
+            && delay < 0.2 * self.backlog_time()
+        {
+            return Some(Conclusion::QueueAndSlowdown(delay));
+        }
+        // If other work is being done, the witnesses hang by themselves.
+        let is_alive = sources.all().any(SourceTraffic::does_prompt_work);
+        let hangs = self.silence > SILENCE_MAX && (self.backlog.left < 0.5 || is_alive);
+        (is_over || hangs || self.age > DRAIN_MAX).then_some(Conclusion::Slowdown)
+    }
+
+    /// Returns the probes that one of so many `witnesses` may have in flight.
+    fn witness_slots(&self, own: &SourceTraffic, witnesses: usize) -> f32 {
+        // Some of its probes may be long polls, or hang.
+        let first = if own.tolerance.late > 0.2 { 3.0 } else { 1.0 };
+        let replaced = (self.silence / SILENCE_MAX).floor();
+        // The earlier ones have waited behind the backlog.
+        let clean = match (self.backlog.gone_at, witnesses) {
+            (None, _) => 0.0,
+            (Some(_), 1) => 2.0,
+            (Some(_), _) => 1.0,
+        };
+        first + replaced + clean
+    }
+
+    /// Reports whether a source gets its responses too soon to be waiting in the queue.
+    fn bypasses_queue(&self, own: &SourceTraffic) -> bool {
+        own.recent.prompt > 1.0
+            && own.recent.late_share() < own.tolerance.late + 0.2
+            && own.time() < 0.6 * self.delay
+    }
+}
+
+impl DrainBacklog {
+    /// Returns the sources that are held back, apart from long polls.
+    fn find_work<'a>(&mut self, sources: &'a Sources, caps: &SourceCaps) -> Vec<&'a SourceTraffic> {
+        let piling = sources
+            .all()
+            .filter(|own| own.is_piling_up() && (own.has_settled() || own.usual.sent < 1.0));
+        self.piling.extend(piling.map(SourceTraffic::source));
+        let is_work = |own: &&SourceTraffic| {
+            let source = own.source();
+            caps.contains(source)
+                && (caps.is_flood(source) || !own.may_be_polls() || self.piling.contains(&source))
+        };
+        sources.all().filter(is_work).collect()
+    }
+
+    /// Returns true if the backlog of each source has gone.
+    fn record(&mut self, work: &[&SourceTraffic]) -> bool {
+        self.left = work.iter().map(|own| own.all.backlog).sum();
+        self.largest_total = self.largest_total.max(self.left);
+        let mut has_ended = true;
+        for own in work {
+            let largest = self.largest.entry(own.source()).or_default();
+            *largest = largest.max(own.all.backlog);
+            let has_polls = own.tolerance.late > 0.2 && own.usual.mean_time() > 1.0;
+            has_ended &= has_polls || own.all.backlog <= BACKLOG_LEFT * *largest;
+        }
+        has_ended
+    }
+
+    fn note_end(&mut self, has_ended: bool, age: f32) {
+        if self.left <= BACKLOG_LEFT * self.largest_total {
+            // A few costly requests can keep all workers busy long after the cheap ones have ended.
+            let nearly_gone_at = *self.nearly_gone_at.get_or_insert(age);
+            if has_ended || age > 1.5 * nearly_gone_at + 8.0 {
+                self.gone_at.get_or_insert(age);
+            }
+        }
+    }
+}
+
+impl DrainProbes {
+    fn record<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic>, in_flight: f32) {
+        let mut responses = 0.0;
+        for own in witnesses {
+            let new = own.all.new;
+            self.sent += new.sent;
+            responses += new.responses;
+            let prompt = self.prompt.entry(own.source()).or_default();
+            *prompt = if new.late > 0.0 {
+                0.0
+            } else {
+                *prompt + new.prompt
+            };
+        }
+        self.has_response |= responses > 0.0 && self.sent > in_flight + 0.5;
+    }
+
+    /// A probe that is late counts only if it `is_recent` enough to have missed the backlog.
+    fn record_clean<'a>(
+        &mut self,
+        witnesses: impl Iterator<Item = &'a SourceTraffic>,
+        is_recent: bool,
+    ) {
+        for own in witnesses {
+            let new = own.all.new;
+            self.clean.prompt += new.prompt;
+            self.clean.late += if is_recent { new.late } else { 0.0 };
+            if let Some(time) = new.typical_time() {
+                let delay = (time - own.base.unwrap_or(0.0)).max(0.0);
+                self.least_delay = Some(self.least_delay.map_or(delay, |least| least.min(delay)));
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! Delays that holding requests back has not removed. They are accepted, so that only a further
+//! delay counts as harm. Times are in seconds.
+
+use std::collections::BTreeMap;
+
+use super::sources::{LoadSource, RECENT, SourceTraffic, Sources};
+
+/// A slowdown is tested again after this time, in case it was a queue after all. That doubles with
+/// each test.
+const FIRST_RETEST: f32 = 120.0;
+const RETEST_MAX: f32 = 1920.0;
+
+/// A share of late requests that has been accepted follows the actual one down with this lag.
+const RECOVERY: f32 = 20.0;
+
+#[derive(Default)]
+pub(super) struct Slowdowns {
+    urls: BTreeMap<LoadSource, Slowdown>,
+    /// The time since the last was accepted, and the time after which they are tested again.
+    age: f32,
+    retest: f32,
+}
+
+#[derive(Clone, Copy)]
+struct Slowdown {
+    time: f32,
+    /// The share of the requests that are late even by that time.
+    late_share: f32,
+}
+
+impl Slowdowns {
+    /// Accepts what a drain has left: the `pages` are slower by at least this `delay`.
+    pub(super) fn accept<'a>(
+        &mut self,
+        pages: impl Iterator<Item = &'a SourceTraffic>,
+        delay: f32,
+    ) {
+        self.add(pages, |own, usual| {
+            let seen = if own.recent.late_share() > 0.6 {
+                own.slower_time()
+            } else {
+                0.0
+            };
+            (seen.max(usual + delay), delay > 0.0)
+        });
+    }
+
+    /// Accepts the `delay` of the probes, because the other recent requests have been in a queue.
+    pub(super) fn accept_probes<'a>(
+        &mut self,
+        pages: impl Iterator<Item = &'a SourceTraffic>,
+        delay: f32,
+    ) {
+        self.add(pages, |_, usual| (usual + delay, true));
+    }
+
+    /// Accepts the `pages` as they are now, because no cut has helped them.
+    pub(super) fn tolerate<'a>(&mut self, pages: impl Iterator<Item = &'a SourceTraffic>) {
+        self.add(pages, |own, usual| {
+            let time = own.recent.typical_time().unwrap_or(0.0).max(usual);
+            (
+                time,
+                own.recent.late_share() > 0.7 && time > 1.5 * own.base.unwrap_or(usual),
+            )
+        });
+    }
+
+    /// Follows the slowdowns as they end, and applies the rest to the `sources`.
+    pub(super) fn apply(&mut self, sources: &mut Sources, seconds: f32) {
+        self.age += seconds;
+        if self.age > self.retest {
+            self.urls.clear();
+        }
+        self.urls.retain(|url, slowdown| {
+            let own = sources.get(*url);
+            let usual = own.usual.typical_time().unwrap_or(0.0);
+            // At first, the recent responses include those from before the slowdown.
+            let is_current = self.age > slowdown.time + 2.0 * RECENT;
+            if let Some(time) = own.recent_time()
+                && is_current
+                && time < 0.6 * slowdown.time
+            {
+                slowdown.time = time.max(usual);
+            }
+            if own.recent.judged() > 5.0 {
+                slowdown.late_share -=
+                    (slowdown.late_share - own.recent.late_share()).max(0.0) * seconds / RECOVERY;
+            }
+            slowdown.time > 1.2 * usual || slowdown.late_share > own.usual.late_share() + 0.1
+        });
+        for own in sources.all_mut() {
+            if let Some(slowdown) = self.urls.get(&own.source()) {
+                own.base = Some(slowdown.time);
+                own.tolerance.late = own.tolerance.late.max(slowdown.late_share);
+            }
+        }
+    }
+
+    /// `judge` gets a page and its usual time. It returns the new time, and whether that explains
+    /// all of the late requests.
+    fn add<'a>(
+        &mut self,
+        pages: impl Iterator<Item = &'a SourceTraffic>,
+        judge: impl Fn(&SourceTraffic, f32) -> (f32, bool),
+    ) {
+        if self.age >= 1.5 * self.retest {
+            self.retest = FIRST_RETEST;
+        } else if self.age > self.retest {
+            self.retest = (2.0 * self.retest).min(RETEST_MAX);
+        }
+        self.age = 0.0;
+        for own in pages {
+            let Some(usual) = own.usual.typical_time() else {
+                continue;
+            };
+            let (time, is_explained) = judge(own, usual);
+            // Requests that hang have no response time.
+            let hangs = own.recent.responses < 0.1 * own.recent.ended && own.recent.ended > 0.3;
+            let late_share = if is_explained && !hangs {
+                0.0
+            } else {
+                own.recent.late_share()
+            };
+            self.urls
+                .insert(own.source(), Slowdown { time, late_share });
+        }
+    }
+}

@@ -1,0 +1,417 @@
+//! Judges from the pages of a group whether its backends have a queue. Times are in seconds.
+//!
+//! A URL class that has been late is a *witness*: unlike a static file, it is known to wait in the
+//! queue. So it shows when the queue has gone, and when it returns.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::caps::SourceCaps;
+use super::counts::RequestCounts;
+use super::harm::Harm;
+use super::rise::Rise;
+use super::sources::{LoadSource, PAGE_TIME_MAX, SourceTraffic, Sources};
+
+/// The backends have stopped responding after this long without a late response.
+const SILENCE: f32 = 8.0;
+
+#[derive(Default)]
+pub(super) struct Witnesses {
+    witnesses: BTreeSet<LoadSource>,
+    /// Those that are only sometimes late. They become witnesses once a drain has shown a queue.
+    doubtful: BTreeSet<LoadSource>,
+    urls: BTreeMap<LoadSource, Harm>,
+    /// That of the witnesses and the quiet pages together, as far as they are not held back.
+    all: Harm,
+    /// The requests of URL classes that are not known as pages, since they have all been late
+    /// alike.
+    rising: BTreeMap<LoadSource, Rise>,
+    /// That of the pages whose lateness counts.
+    verdict: PageVerdict,
+    /// For how long clients have been giving up, and for how long nearly all requests were late.
+    losses_for: f32,
+    outage_for: f32,
+    /// The time since the last late response, and since the first after a silence.
+    silence: f32,
+    responding_for: f32,
+    /// The least number of requests in flight since then, once a sudden delay would have settled.
+    level: Option<f32>,
+    is_growing: bool,
+    since_prompt: f32,
+    prompt_for: f32,
+}
+
+/// What the pages show now.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) enum PageVerdict {
+    #[default]
+    Prompt,
+    Unclear,
+    /// The pages take longer by this time.
+    Delayed(f32),
+}
+
+/// How quickly the witnesses can show a queue.
+#[derive(Clone, Copy)]
+pub(super) struct WitnessPace {
+    /// The time of the quickest without a queue.
+    pub(super) time: f32,
+    /// The time between two of their requests.
+    pub(super) interval: f32,
+}
+
+impl WitnessPace {
+    pub(super) const UNKNOWN: WitnessPace = WitnessPace {
+        time: 1.0,
+        interval: 1.0,
+    };
+
+    /// Returns the time in which a witness is likely to be sent and to get its response.
+    pub(super) fn round(self) -> f32 {
+        self.time + 1.5 * self.interval
+    }
+}
+
+impl Witnesses {
+    pub(super) fn contains(&self, source: LoadSource) -> bool {
+        self.witnesses.contains(&source)
+    }
+
+    pub(super) fn traffic<'a>(
+        &'a self,
+        sources: &'a Sources,
+    ) -> impl Iterator<Item = &'a SourceTraffic> + Clone {
+        sources
+            .all()
+            .filter(|own| self.witnesses.contains(&own.source()))
+    }
+
+    pub(super) fn late_pages<'a>(
+        &'a self,
+        sources: &'a Sources,
+    ) -> impl Iterator<Item = &'a SourceTraffic> {
+        sources.all().filter(|own| {
+            self.urls
+                .get(&own.source())
+                .is_some_and(|harm| harm.is_late())
+        })
+    }
+
+    pub(super) fn pace(&self, sources: &Sources) -> Option<WitnessPace> {
+        let witnesses = self.traffic(sources);
+        Some(WitnessPace {
+            time: witnesses
+                .clone()
+                .filter_map(|own| own.base)
+                .reduce(f32::min)?,
+            interval: witnesses
+                .map(|own| own.usual.sent)
+                .sum::<f32>()
+                .max(0.2)
+                .recip(),
+        })
+    }
+
+    pub(super) fn verdict(&self) -> PageVerdict {
+        self.verdict
+    }
+
+    /// Reports whether a URL class is the only one that is late.
+    pub(super) fn is_late_alone(&self, source: LoadSource) -> bool {
+        let mut late = self.urls.iter().filter(|(_, harm)| !harm.is_prompt());
+        late.all(|(url, _)| source == *url)
+    }
+
+    /// Reports whether it is late alone beside other pages. Then it may only have gained long
+    /// polls.
+    pub(super) fn is_only_victim(&self, source: LoadSource) -> bool {
+        self.urls.len() > 1
+            && self.urls.get(&source).is_some_and(|harm| harm.is_delayed())
+            && self.is_late_alone(source)
+    }
+
+    pub(super) fn prompt_for(&self) -> f32 {
+        self.prompt_for
+    }
+
+    pub(super) fn since_prompt(&self) -> f32 {
+        self.since_prompt
+    }
+
+    pub(super) fn losses_for(&self) -> f32 {
+        self.losses_for
+    }
+
+    pub(super) fn outage_for(&self) -> f32 {
+        self.outage_for
+    }
+
+    /// Reports whether clients give up, and the delay has kept growing. A pause or a slow database
+    /// makes only one step.
+    pub(super) fn has_growing_queue(&self, has_affinity: bool) -> bool {
+        let mut rising = self.rising.values();
+        self.is_growing && (self.outage_for > 1.0 || has_affinity && self.losses_for > 4.0)
+            || rising.any(Rise::shows_queue)
+    }
+
+    pub(super) fn are_suspicious(&self) -> bool {
+        self.harms().any(Harm::is_suspicious) || self.rising.values().any(Rise::is_late)
+    }
+
+    pub(super) fn review(&mut self, sources: &Sources, caps: &SourceCaps, seconds: f32) {
+        self.record(sources, caps, seconds);
+        self.find_rising(sources, caps);
+        let counted = self.counted(caps);
+        let is_delayed = self.all.is_delayed() || counted.iter().any(|(_, harm)| harm.is_delayed());
+        self.verdict = if is_delayed {
+            PageVerdict::Delayed(self.delay(sources))
+        } else if self.all.is_prompt() && counted.iter().all(|(_, harm)| harm.is_prompt()) {
+            PageVerdict::Prompt
+        } else {
+            PageVerdict::Unclear
+        };
+        let has_losses =
+            self.all.loses_clients() || counted.iter().any(|(_, harm)| harm.loses_clients());
+        // One of many URL classes has a few late requests in a row by chance.
+        let has_outage =
+            self.all.has_outage(3.7) || counted.iter().any(|(_, harm)| harm.has_outage(10.0));
+        self.losses_for = if has_losses {
+            self.losses_for + seconds
+        } else {
+            0.0
+        };
+        self.outage_for = if has_outage {
+            self.outage_for + seconds
+        } else {
+            0.0
+        };
+        self.prompt_for = if is_delayed {
+            0.0
+        } else {
+            self.prompt_for + seconds
+        };
+        self.look_for_growth(sources, seconds);
+        if caps.is_empty() && !is_delayed {
+            self.witnesses.clear();
+        }
+    }
+
+    /// Returns by how much the late pages are delayed at least.
+    pub(super) fn delay(&self, sources: &Sources) -> f32 {
+        let is_late = |own: &&SourceTraffic| {
+            self.rising.get(&own.source()).is_some_and(Rise::is_late)
+                || self
+                    .urls
+                    .get(&own.source())
+                    .is_some_and(|harm| harm.is_late())
+        };
+        let delays = sources.all().filter(is_late).map(SourceTraffic::delay);
+        delays.reduce(f32::min).unwrap_or(0.0).max(0.1)
+    }
+
+    /// Chooses the witnesses of a drain: the pages that are late by about this `delay`, or would
+    /// be.
+    pub(super) fn choose(&mut self, sources: &Sources, delay: f32) {
+        let mut witnesses: Vec<_> = sources
+            .all()
+            .filter(|own| self.may_witness(own, delay))
+            .collect();
+        let is_telling = |own: &&SourceTraffic| {
+            own.base.is_some_and(|base| base < PAGE_TIME_MAX)
+                && (own.client.is_none() || !sources.stands_out(own.source()))
+        };
+        if witnesses.iter().any(is_telling) {
+            witnesses.retain(is_telling);
+        }
+        // A page that is only sometimes late has prompt responses even in a slowdown.
+        let is_all_late = |own: &&SourceTraffic| {
+            own.recent.late_share() > 0.6
+                || self
+                    .urls
+                    .get(&own.source())
+                    .is_none_or(|harm| harm.has_outage(3.0) || harm.score() > 14.0)
+        };
+        let has_all_late = witnesses.iter().any(is_all_late);
+        let (sure, doubtful): (Vec<_>, Vec<_>) = witnesses
+            .into_iter()
+            .partition(|own| !has_all_late || is_all_late(own));
+        self.witnesses = sure.into_iter().map(SourceTraffic::source).collect();
+        self.doubtful = doubtful.into_iter().map(SourceTraffic::source).collect();
+        // They may have turned costly, and slow pages may not have shown that yet.
+        let are_clients = self
+            .witnesses
+            .iter()
+            .all(|source| source.client().is_some());
+        if are_clients || self.witnesses.len() == 1 {
+            let pages = sources
+                .all()
+                .filter(|own| own.client.is_none() && own.is_page() && own.time() > delay / 4.0);
+            self.doubtful.extend(pages.map(SourceTraffic::source));
+        }
+    }
+
+    /// Adds the pages that were only sometimes late, because there was a queue.
+    pub(super) fn admit_doubtful(&mut self) {
+        self.witnesses.append(&mut self.doubtful);
+    }
+
+    /// Takes the other pages as witnesses, if a single one has stayed late. It may be the cause,
+    /// and they may be too slow to have shown its queue yet.
+    pub(super) fn replace_single(
+        &mut self,
+        sources: &Sources,
+        caps: &SourceCaps,
+    ) -> Option<LoadSource> {
+        let pages = sources
+            .all()
+            .filter(|own| own.is_page() && own.usual.sent > 0.05);
+        let others: BTreeSet<_> = pages
+            .map(SourceTraffic::source)
+            .filter(|source| {
+                !self.contains(*source) && caps.contains(*source) && !caps.is_flood(*source)
+            })
+            .collect();
+        if self.witnesses.len() != 1 || others.is_empty() {
+            return None;
+        }
+        std::mem::replace(&mut self.witnesses, others).pop_first()
+    }
+
+    /// Forgets all evidence, but not who the witnesses are.
+    pub(super) fn start_over(&mut self) {
+        *self = Witnesses {
+            witnesses: std::mem::take(&mut self.witnesses),
+            ..Witnesses::default()
+        };
+    }
+
+    /// Forgets the delay, because a cut has yet to take effect. An outage goes on counting.
+    pub(super) fn forget_delay(&mut self) {
+        self.all.forget_delay();
+        self.urls.values_mut().for_each(Harm::forget_delay);
+    }
+
+    fn may_witness(&self, own: &SourceTraffic, delay: f32) -> bool {
+        let harm = self.urls.get(&own.source());
+        let is_quicker_than = |time: f32| own.base.is_some_and(|base| base < time);
+        let is_late = harm.is_some_and(|harm| harm.is_delayed() || harm.has_outage(2.0))
+            || own.recent.late_share() > 0.5 + own.tolerance.late / 2.0
+            || own.recent.judged() < 0.5 && is_quicker_than(delay);
+        // Just after a start, no URL class is known as a page.
+        let is_unsettled = !own.has_settled() && self.urls.is_empty();
+        let may_be_page = own.client.is_none()
+            && is_quicker_than(PAGE_TIME_MAX)
+            && (is_quicker_than(delay / 2.0) || is_unsettled);
+        is_late && (harm.is_some() || may_be_page)
+            || self.rising.get(&own.source()).is_some_and(Rise::is_late)
+    }
+
+    fn harms(&self) -> impl Iterator<Item = Harm> {
+        self.urls.values().copied().chain([self.all])
+    }
+
+    fn record(&mut self, sources: &Sources, caps: &SourceCaps, seconds: f32) {
+        let mut before = std::mem::take(&mut self.urls);
+        let mut new = RequestCounts::default();
+        let mut usual = RequestCounts::default();
+        self.since_prompt += seconds;
+        for own in sources.all() {
+            let is_witness = self.witnesses.contains(&own.source());
+            // A client must not start the limit by sending slow requests and leaving.
+            let is_page = own.is_page() && !(own.client.is_some() && own.is_surging());
+            let is_known_to_hang = own.tolerance.late > 0.9;
+            if !is_witness && !is_page || is_known_to_hang {
+                continue;
+            }
+            let source = own.source();
+            let mut harm = before.remove(&own.source()).unwrap_or_default();
+            let mut counts = own.all.new;
+            // Clients also leave early for reasons of their own.
+            if own.delay() < 0.25 * own.base.unwrap_or(0.0) {
+                counts.late = (counts.late - counts.lost).max(0.0);
+            }
+            harm.record(counts, own.tolerance, seconds);
+            self.urls.insert(own.source(), harm);
+            if harm.is_delayed() && !caps.contains(source) {
+                self.witnesses.insert(own.source());
+            }
+            if is_witness && own.all.new.prompt > 0.0 {
+                self.since_prompt = 0.0;
+            }
+            if (is_witness || own.usual.sent < 1.0)
+                && !caps.may_be_costly(source)
+                && own.tolerance.late < 0.3
+            {
+                new += counts;
+                if own.is_page() {
+                    usual += own.usual;
+                }
+            }
+        }
+        self.all.record(new, usual.tolerance(), seconds);
+    }
+
+    fn find_rising(&mut self, sources: &Sources, caps: &SourceCaps) {
+        let mut before = std::mem::take(&mut self.rising);
+        // Beside a quick page, it is more likely that long polls have just begun.
+        let is_quick_page = |own: &SourceTraffic| {
+            own.is_page()
+                && own.does_prompt_work()
+                && own.time() < 0.5
+                && own.recent.late_share() < 0.2
+        };
+        if sources.all().any(is_quick_page) {
+            return;
+        }
+        for own in sources
+            .all()
+            .filter(|own| !own.is_page() && own.client.is_none() && !caps.contains(own.source()))
+        {
+            let mut rise = before.remove(&own.source()).unwrap_or_default();
+            rise.record(own.all.new, own.base.unwrap_or(f32::MAX));
+            self.rising.insert(own.source(), rise);
+        }
+    }
+
+    /// Returns the pages whose lateness shows a queue. One that is held back may be late because it
+    /// has turned costly. So only the best of those counts, and only if no other witness is left.
+    fn counted(&self, caps: &SourceCaps) -> Vec<(LoadSource, Harm)> {
+        let urls = self.urls.iter().map(|(url, harm)| (*url, *harm));
+        let (held, mut free): (Vec<_>, Vec<_>) =
+            urls.partition(|(url, _)| caps.may_be_costly(*url));
+        let is_witness = |(url, _): &(LoadSource, Harm)| self.witnesses.contains(url);
+        if !free.iter().any(is_witness) {
+            let held = held.into_iter().filter(is_witness);
+            free.extend(held.min_by(|(_, one), (_, other)| one.score().total_cmp(&other.score())));
+        }
+        free
+    }
+
+    fn look_for_growth(&mut self, sources: &Sources, seconds: f32) {
+        self.silence += seconds;
+        self.responding_for += seconds;
+        if let PageVerdict::Delayed(delay) = self.verdict {
+            let mut times = sources
+                .iter()
+                .filter(|(_, own)| !own.may_be_polls())
+                .filter_map(|(_, own)| Some(own.all.new.typical_time()? - own.base.unwrap_or(0.0)));
+            if times.any(|time| time > 0.5 * delay) {
+                self.silence = 0.0;
+            }
+        }
+        if self.silence > SILENCE || self.verdict == PageVerdict::Prompt {
+            self.responding_for = 0.0;
+            self.silence = f32::INFINITY;
+        }
+        let load = sources.work_in_flight();
+        match self.verdict {
+            PageVerdict::Prompt => self.level = None,
+            PageVerdict::Delayed(delay) if self.responding_for > 0.7 * delay.min(20.0) => {
+                self.level = Some(self.level.unwrap_or(load).min(1.2 * load));
+            }
+            PageVerdict::Delayed(_) | PageVerdict::Unclear => {}
+        }
+        self.is_growing = self
+            .level
+            .is_some_and(|level| load > 1.25 * level + level.sqrt());
+    }
+}
