@@ -786,3 +786,25 @@ fn cap_of_the_only_url_ends_after_a_slowdown() {
     let served = run(&scenario, &weir(&scenario, "round_robin"), 500_175).availability();
     assert!(served > 0.95, "{served}");
 }
+
+/// The probes were far quicker than the backlog of the search, which passed for the end of a queue.
+#[test]
+#[ignore = "takes a while"]
+fn slow_url_does_not_prove_a_queue_in_a_slowdown() {
+    let scenario = load(&format!(
+        "warmup = '55s'\nduration = '25s'\n{}\n\
+         backends = [{{ count = 3, capacity = 2000, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 8, patience = '3s', kind = [\n\
+         {{ name = 'item', url = 1, rate = 10, {} }},\n\
+         {{ name = 'search', url = 2, rate = 1, measured = false, {} }}] }}\n\
+         failure = [{{ kind = 'slow', factor = 0.1, count = 3, at = '25s' }}]\n\
+         group.requests_max = 'auto'",
+        work(0.15, 0.4),
+        work(0.2, 0.4),
+        work(0.8, 0.4),
+    ));
+    let served: Vec<_> = (1..=8)
+        .map(|seed| run(&scenario, &weir(&scenario, "adaptive"), seed).availability())
+        .collect();
+    assert!(served.iter().all(|share| *share > 0.8), "{served:.2?}");
+}

@@ -176,7 +176,8 @@ impl BacklogDrain {
         }
         if is_over
             && let Some(delay) = least_delay
-            && delay < 0.2 * self.backlog_time()
+            // The backlog also takes long if it has requests of a slow URL.
+            && delay < (0.2 * self.backlog_time()).min(self.delay / 3.0)
         {
             return Some(Conclusion::QueueAndSlowdown(delay));
         }
