@@ -65,7 +65,14 @@ pub(super) fn adaptive_limit(
 ) -> Option<String> {
     let status = group.auto_limit().status(now_micros)?;
     if status.phase == LimitPhase::Behind {
-        return Some("adaptive limit: off, although the backends are falling behind".to_owned());
+        let state = if group.has_auto_limit() {
+            "not started yet"
+        } else {
+            "off"
+        };
+        return Some(format!(
+            "adaptive limit: {state}, although the backends are falling behind"
+        ));
     }
     let class = group
         .history()

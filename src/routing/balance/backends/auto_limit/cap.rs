@@ -2,15 +2,18 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::saturation::CapSaturation;
+use super::sources::SourceTraffic;
+
 /// The smallest cap outside a drain. One below one leaves pauses between the requests.
 const CAP_MIN: f32 = 0.1;
 
 /// A source counts as held back for this long after one of its requests has waited.
 const HELD_FOR: f32 = 5.0;
 
-/// A cap ends after this long without a wait. That of a flood stays in case it returns.
+/// A cap ends after this long without a wait. That of a suspect stays in case it returns.
 const IDLE_MAX: f32 = 10.0;
-const FLOOD_IDLE_MAX: f32 = 45.0;
+const SUSPECT_IDLE_MAX: f32 = 45.0;
 
 /// A pause makes up for at most this much time of a request.
 const DEBT_MAX: f32 = 12.0;
@@ -31,6 +34,8 @@ pub(super) struct SourceCap {
     age: f32,
     /// Negative while it has had more in flight than its size.
     credit: f32,
+    #[serde(default)]
+    saturation: CapSaturation,
 }
 
 impl SourceCap {
@@ -73,6 +78,10 @@ impl SourceCap {
         self.size > self.floor
     }
 
+    pub(super) fn is_below_floor(&self) -> bool {
+        self.size < self.floor
+    }
+
     pub(super) fn set_floor(&mut self, floor: f32) {
         self.floor = floor;
     }
@@ -98,18 +107,50 @@ impl SourceCap {
         self.idle < self.age.min(HELD_FOR)
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        let is_suspect = self.is_flood || self.harmful.is_some();
-        self.idle.min(self.age) > if is_suspect { FLOOD_IDLE_MAX } else { IDLE_MAX }
+    /// A client that `is_heavy` is a suspect, because it may need just as much as there is.
+    pub(super) fn is_over(&self, is_heavy: bool) -> bool {
+        let is_suspect = is_heavy || self.is_flood || self.harmful.is_some();
+        self.idle.min(self.age)
+            > if is_suspect {
+                SUSPECT_IDLE_MAX
+            } else {
+                IDLE_MAX
+            }
     }
 
-    /// Lets these `seconds` pass, in which its requests were `busy` for some time.
-    pub(super) fn advance(&mut self, seconds: f32, busy: f32) {
+    /// Returns how long the requests of its source take. The recent counts of that fade during a
+    /// pause, and remember a backlog for long.
+    pub(super) fn request_time(&self, own: &SourceTraffic) -> f32 {
+        match self.saturation.time() {
+            0.0 => own.time(),
+            time => own.time().max(time).min(4.0 * time),
+        }
+    }
+
+    /// Reports whether they take clearly longer than usual, beyond this `delay`.
+    pub(super) fn is_costlier(&self, own: &SourceTraffic, delay: f32) -> bool {
+        self.saturation.time() > 1.5 * own.usual.mean_time().max(own.base.unwrap_or(0.0)) + delay
+    }
+
+    /// Reports whether they have had a response since their backlog has gone.
+    pub(super) fn has_responses(&self) -> bool {
+        self.saturation.is_current()
+    }
+
+    /// Reports whether more slots have made them slower.
+    pub(super) fn is_saturated(&self) -> bool {
+        self.useful_share().is_some()
+    }
+
+    /// Lets these `seconds` pass. `page_time` is how long the witnesses take, if that is known.
+    pub(super) fn advance(&mut self, own: &SourceTraffic, page_time: Option<f32>, seconds: f32) {
+        self.saturation
+            .record(own.all, self.size, page_time, seconds);
         self.idle += seconds;
         self.idle_here += seconds;
         self.age += seconds;
         // The other nodes report a whole second at once.
-        let used = busy.min(self.size.ceil() * seconds.max(1.0));
+        let used = own.all.new.busy.min(self.size.ceil() * seconds.max(1.0));
         self.credit = (self.credit + self.size * seconds - used).clamp(-DEBT_MAX, 1.0);
     }
 
@@ -158,6 +199,7 @@ impl SourceCap {
         }
         // With one slot, only long pauses make a difference.
         let share = if load <= 1.0 { share.min(0.35) } else { share };
+        let share = share.min(self.useful_share().unwrap_or(1.0));
         self.resize((load * share).max(CAP_MIN).max(self.floor.min(self.size)));
     }
 
@@ -166,6 +208,11 @@ impl SourceCap {
         let distance = self
             .harmful
             .map_or(f32::MAX, |harmful| (self.size / harmful - 1.0).abs());
-        self.resize(self.size.max(CAP_MIN) * (1.0 + distance.clamp(0.05, step_max)));
+        let step_min = if self.is_flood { 0.05 } else { 0.15 };
+        self.resize(self.size.max(CAP_MIN) * (1.0 + distance.max(step_min).min(step_max)));
+    }
+
+    fn useful_share(&self) -> Option<f32> {
+        self.saturation.useful_share().filter(|_| self.size > 1.0)
     }
 }

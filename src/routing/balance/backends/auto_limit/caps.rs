@@ -1,9 +1,10 @@
 //! The caps of a group: they grow while the pages are prompt, and are cut when they are late. Times
 //! are in seconds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::cap::SourceCap;
+use super::growth::{CapGrowth, WAIT_MAX};
 use super::peers::PeerReports;
 use super::requests::late_after;
 use super::sources::{LoadSource, RECENT, SourceTraffic, Sources};
@@ -19,8 +20,9 @@ const CUTS: [f32; 5] = [0.7, 0.5, 0.2, 0.2, 0.0];
 /// So many cuts of a series hit only floods, if there are any.
 const FLOOD_CUTS: usize = 3;
 
-/// The longest wait for a cut to take effect, or for a witness to confirm a size.
-const WAIT_MAX: f32 = 15.0;
+/// After a slowdown, long polls wait for their backlog to end, but within these times.
+const DEFERRAL_MIN: f32 = 4.0;
+const DEFERRAL_MAX: f32 = 20.0;
 
 /// Requests that usually take less cannot be long polls, so their usual load has done no harm.
 const QUICK: f32 = 0.5;
@@ -33,22 +35,17 @@ pub(super) struct SourceCaps {
     since_cut: f32,
     /// The time since the requests in flight have fallen to the last cut.
     settled_for: Option<f32>,
+    /// The witnesses whose prompt probes have ended the last drain.
+    proven: BTreeSet<LoadSource>,
+    /// The sizes that long polls will get after a slowdown, and the time since that.
+    deferred: BTreeMap<LoadSource, f32>,
+    deferred_for: f32,
 }
 
 struct Suspect {
     source: LoadSource,
     load: f32,
     is_flood: bool,
-}
-
-/// How quickly a cap may grow.
-struct CapGrowth {
-    /// The least time between two raises.
-    wait: f32,
-    /// A witness must have been prompt this long after the last raise.
-    confirmation: f32,
-    /// The largest raise, as a share of the size.
-    step_max: f32,
 }
 
 impl SourceCaps {
@@ -93,12 +90,14 @@ impl SourceCaps {
     pub(super) fn advance(
         &mut self,
         sources: &Sources,
+        witnesses: &Witnesses,
         peers: &PeerReports,
         waits: impl Fn(LoadSource) -> bool,
         seconds: f32,
     ) {
+        let page_time = witnesses.time(sources);
         for (source, cap) in &mut self.caps {
-            cap.advance(seconds, sources.get(*source).all.new.busy);
+            cap.advance(&sources.get(*source), page_time, seconds);
             if waits(*source) {
                 cap.note_wait();
             } else if peers.holds(*source) {
@@ -106,6 +105,7 @@ impl SourceCaps {
             }
         }
         self.since_cut += seconds;
+        self.deferred_for += seconds;
         let has_backlog = self.iter().any(|(source, cap)| {
             let own = sources.get(source);
             // Long polls would take a minute to end.
@@ -119,6 +119,8 @@ impl SourceCaps {
 
     /// Sets the cap of a source during a drain. `is_flood` counts only for a new one.
     pub(super) fn hold(&mut self, source: LoadSource, size: f32, is_flood: bool) {
+        self.proven.clear();
+        self.deferred.clear();
         self.insert(source, SourceCap::new(size, is_flood));
         if let Some(cap) = self.caps.get_mut(&source) {
             cap.resize(size);
@@ -127,7 +129,13 @@ impl SourceCaps {
     }
 
     /// Sets the first sizes after a drain that has made the `witnesses` prompt.
-    pub(super) fn open(&mut self, sources: &Sources, witnesses: &Witnesses) {
+    pub(super) fn open(
+        &mut self,
+        sources: &Sources,
+        witnesses: &Witnesses,
+        proven: BTreeSet<LoadSource>,
+    ) {
+        self.proven = proven;
         self.cuts = 0;
         self.since_cut = 0.0;
         for (source, cap) in &mut self.caps {
@@ -138,19 +146,35 @@ impl SourceCaps {
             } else {
                 cap.open(load.clamp(0.25, 1.0), 0.0);
             }
+            // They would fill a small cap, and leave no slot for the page.
+            if own.is_page_with_polls() && cap.harmful().is_none() && !cap.is_flood() {
+                cap.raise_to(1.5 * load);
+            }
         }
     }
 
-    /// Makes room for the usual requests of each source, in a slowdown by this `delay`.
-    pub(super) fn release(&mut self, sources: &Sources, delay: f32) {
+    /// Makes room for the usual requests of each source, in a slowdown by this `delay`. Long polls
+    /// follow later, because the drain has not waited for them, and they may have turned into work.
+    pub(super) fn release(&mut self, sources: &Sources, witnesses: &Witnesses, delay: f32) {
         self.cuts = 0;
+        self.deferred_for = 0.0;
         for (source, cap) in &mut self.caps {
+            let own = sources.get(*source);
+            let needed = 3.0 * own.usual_load(delay) + 1.0;
             cap.clear_blame();
-            cap.resize(
-                cap.size()
-                    .max(3.0 * sources.get(*source).usual_load(delay) + 1.0),
-            );
+            let is_known = own.has_settled()
+                || witnesses.contains(*source) && witnesses.traffic(sources).count() == 1;
+            if is_known && !own.may_be_polls() || own.is_quick_page() {
+                cap.resize(cap.size().max(needed));
+            } else {
+                cap.resize(cap.size().max(1.0));
+                self.deferred.insert(*source, needed);
+            }
         }
+    }
+
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred.is_empty()
     }
 
     /// Lets all caps grow quickly again, because cutting them has not helped.
@@ -167,14 +191,17 @@ impl SourceCaps {
     /// Treats a source as a flood, whose cap grows from this `size`.
     pub(super) fn suspect(&mut self, source: LoadSource, size: f32) {
         if let Some(cap) = self.caps.get_mut(&source) {
-            cap.resize(size.max(cap.size()));
+            cap.resize(if cap.is_flood() { 1.0 } else { size.max(1.0) });
             cap.set_flood(true);
         }
     }
 
     /// Ends the caps that are not needed, and gives one to a further flood.
-    pub(super) fn update(&mut self, sources: &Sources, peers: &PeerReports) {
-        self.caps.retain(|_, cap| !cap.is_over());
+    pub(super) fn update(&mut self, sources: &Sources, witnesses: &Witnesses, peers: &PeerReports) {
+        self.caps
+            .retain(|source, cap| !cap.is_over(source.client().is_some() && cap.size() > 2.0));
+        self.proven.retain(|source| self.caps.contains_key(source));
+        self.release_deferred(sources, witnesses);
         // Each node decides by itself, so their caps would drift apart.
         if self.since_cut > 3.0 * peers.lag() {
             for (source, cap) in &mut self.caps {
@@ -198,18 +225,21 @@ impl SourceCaps {
         peers: &PeerReports,
         is_young: bool,
     ) {
-        let quickest = witnesses.pace(sources).map(|pace| pace.time);
+        let pages = witnesses
+            .traffic(sources)
+            .filter(|own| !self.is_flood(own.source()));
+        let quickest = pages.filter_map(|own| own.base).reduce(f32::min);
         for own in witnesses.traffic(sources) {
             if let Some(cap) = self.caps.get_mut(&own.source())
                 && !cap.has_floor()
-                && !own.may_be_polls()
-                && own.recent.prompt > 0.5
-                && own.recent.late_share() < 0.4
+                && (!own.may_be_polls() || own.is_quick_page())
+                && (own.recent.prompt > 0.5 && own.recent.late_share() < 0.4
+                    || self.proven.contains(&own.source()))
             {
                 let load = own.usual_load(0.0);
                 let nodes = if cap.is_flood() { 0.0 } else { peers.count() };
                 let floor = 2.0 * (load + load.sqrt()) + 1.0 + nodes;
-                if own.usual.mean_time() < QUICK {
+                if own.usual.mean_time() < QUICK || own.is_quick_page() {
                     cap.raise_to(floor);
                     cap.set_floor(floor);
                 } else {
@@ -231,6 +261,15 @@ impl SourceCaps {
         self.cuts > 0 && self.settled_for.is_none_or(|time| time < needed)
     }
 
+    /// Reports whether a flood has been cut to a small part of what did harm.
+    pub(super) fn has_stopped_flood(&self) -> bool {
+        let mut floods = self.caps.values().filter(|cap| cap.is_flood());
+        floods.any(|cap| {
+            cap.harmful()
+                .is_some_and(|harmful| cap.size() < harmful / 4.0)
+        })
+    }
+
     /// Raises each cap that is reached, once a witness has been prompt beside its present size.
     pub(super) fn grow(
         &mut self,
@@ -239,10 +278,7 @@ impl SourceCaps {
         peers: &PeerReports,
         is_young: bool,
     ) {
-        let known_pace = witnesses.pace(sources);
-        let pace = known_pace.unwrap_or(WitnessPace::UNKNOWN);
-        let has_short_queue =
-            known_pace.is_some() && witnesses.traffic(sources).all(is_in_short_queue);
+        let growth = CapGrowth::new(sources, witnesses, peers, is_young);
         let has_waiting_page = witnesses.traffic(sources).any(|own| {
             let needed = 1.5 * own.usual_load(0.0) + 1.0;
             let cap = self.get(own.source());
@@ -251,26 +287,26 @@ impl SourceCaps {
         let is_calm = witnesses.prompt_for() > RECENT && self.since_cut > 2.0 * RECENT;
         for (source, cap) in &mut self.caps {
             let own = sources.get(*source);
-            let growth = CapGrowth::new(cap, &own, pace, peers, is_young);
-            // Only a request that was sent after the last raise can confirm it.
-            let is_confirmed = cap.age() - witnesses.since_prompt() > growth.confirmation
-                || known_pace.is_none()
-                || cap.age() > WAIT_MAX;
-            if cap.age() < growth.wait || !is_confirmed {
+            if !growth.is_confirmed(cap, &own) || self.deferred.contains_key(source) {
                 continue;
             }
             self.cuts = 0;
-            let is_in_turn =
-                !cap.is_flood() || !has_waiting_page && own.all.in_flight <= cap.size() + 1.5;
+            // A raise shows nothing while older requests keep it from taking effect.
+            let has_backlog = own.all.in_flight > cap.size() + 1.5;
+            let must_wait = if cap.is_flood() {
+                has_waiting_page || has_backlog
+            } else {
+                has_backlog && !cap.has_floor() && cap.is_costlier(&own, 2.0)
+            };
             // Many nodes need a few slots to take turns with.
             let spare = if own.time() < 1.0 { peers.count() } else { 0.0 };
-            if cap.is_reached() && is_in_turn && cap.size() < 2.0 * own.load() + 1.0 + spare {
+            if cap.is_reached()
+                && !must_wait
+                && cap.size() < 2.0 * own.load() + 1.0 + spare
+                && let Some(step_max) = growth.step_max(cap, &own)
+            {
                 cap.set_flood(cap.is_flood() || is_calm && is_slower(&own));
-                cap.grow(if has_short_queue {
-                    0.1
-                } else {
-                    growth.step_max
-                });
+                cap.grow(step_max);
             } else if is_calm
                 && !cap.is_held()
                 && own.recent.sent > 2.0
@@ -329,6 +365,35 @@ impl SourceCaps {
         true
     }
 
+    /// Releases the long polls whose backlog has ended. If the pages have recovered meanwhile, the
+    /// polls may have been the cause, so their caps must grow step by step.
+    fn release_deferred(&mut self, sources: &Sources, witnesses: &Witnesses) {
+        if witnesses.traffic(sources).all(SourceTraffic::has_recovered) {
+            self.deferred.clear();
+        }
+        self.deferred.retain(|source, size| {
+            let own = sources.get(*source);
+            let Some(cap) = self
+                .caps
+                .get_mut(source)
+                .filter(|cap| cap.harmful().is_none())
+            else {
+                return false;
+            };
+            let has_backlog = own.all.backlog >= 0.2 * own.usual_load(0.0);
+            let is_due = self.deferred_for
+                > if has_backlog {
+                    DEFERRAL_MAX
+                } else {
+                    DEFERRAL_MIN
+                };
+            if is_due {
+                cap.resize(*size);
+            }
+            !is_due
+        });
+    }
+
     /// Returns the floods, or else the largest sources that are held back.
     fn blame(
         &mut self,
@@ -337,13 +402,23 @@ impl SourceCaps {
         delay: f32,
         keeps_floors: bool,
     ) -> Vec<Suspect> {
+        let held: Vec<_> = self
+            .iter()
+            .filter(|(_, cap)| cap.is_held())
+            .map(|(source, _)| sources.get(source).load())
+            .collect();
+        let held_load: f32 = held.iter().sum();
         let suspects = sources.iter().filter_map(|(source, own)| {
             let cap = self.get(source);
             let load = own.load();
             let is_held = cap.is_some_and(SourceCap::is_held);
             let is_flood = self.is_flood(source) && (is_held || load > 1.0)
+                || is_held && cap.is_some_and(|cap| has_turned_costly(cap, own, delay))
                 || (cap.is_none() || source.client().is_some()) && sources.stands_out(source);
-            let is_suspect = is_flood || is_held && !witnesses.is_late_alone(source);
+            // Smaller sources must not be cut for the sake of one that fills the queue itself.
+            let is_dominant = held.len() > 1 && load > 0.66 * held_load;
+            let is_suspect =
+                is_flood || is_held && (is_dominant || !witnesses.is_late_alone(source));
             let can_shrink = cap.is_none_or(SourceCap::is_above_floor)
                 || !keeps_floors && own.usual.mean_time() > QUICK / 2.0;
             let is_in_queue = load > 0.6 && own.time() > delay / 3.0;
@@ -388,51 +463,10 @@ impl SourceCaps {
     }
 }
 
-impl CapGrowth {
-    fn new(
-        cap: &SourceCap,
-        own: &SourceTraffic,
-        pace: WitnessPace,
-        peers: &PeerReports,
-        is_young: bool,
-    ) -> CapGrowth {
-        // Just after a start, a flood may have become usual.
-        let is_doubtful = is_young && own.time() > 2.0 * pace.time;
-        let is_page = cap.has_floor() && !cap.is_flood() && !is_doubtful;
-        let mut growth = CapGrowth {
-            wait: pace.round() + peers.lag(),
-            confirmation: peers.lag()
-                + if is_page {
-                    pace.time
-                } else {
-                    late_after(pace.time)
-                },
-            step_max: 1.0,
-        };
-        let time = own.time();
-        let usual = own.usual.mean_time().max(own.base.unwrap_or(0.0));
-        if !is_page
-            && (is_doubtful || cap.is_flood() || cap.harmful().is_some() || time > 2.0 * usual)
-        {
-            // Costly requests must fill their slots before a witness can show what they do.
-            let is_rare = cap.is_flood()
-                && cap.harmful().is_some()
-                && !own.may_be_polls()
-                && cap.size() < 4.0;
-            growth.wait = growth.wait.max(time.min(if is_rare { 12.0 } else { 3.0 }));
-            // An overshoot lasts as long as they take.
-            if !own.may_be_polls() && (cap.size() < 8.0 || time < 10.0) {
-                growth.step_max = (2.0 / time).clamp(0.25, 1.0);
-            }
-        }
-        growth
-    }
-}
-
-/// Reports whether a witness has become slower, although it is not late yet.
-fn is_in_short_queue(own: &SourceTraffic) -> bool {
-    let times = own.recent.typical_time().zip(own.base);
-    times.is_some_and(|(time, base)| time > 1.5 * base + 0.05)
+/// Reports whether the requests of a source take longer than a `delay` of the pages explains.
+fn has_turned_costly(cap: &SourceCap, own: &SourceTraffic, delay: f32) -> bool {
+    let is_known = own.usual.sent > 0.0 && own.has_settled() && own.tolerance.late < 0.3;
+    is_known && !cap.has_floor() && cap.has_responses() && cap.is_costlier(own, 2.0 * delay)
 }
 
 /// Reports whether the requests of a source are late by themselves, while the pages are prompt.

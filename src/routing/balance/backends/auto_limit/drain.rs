@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
 use super::peers::PeerReports;
@@ -23,6 +24,9 @@ const IDLE_MAX: f32 = 5.0;
 /// The backlog counts as gone at this share, because a few requests may hang.
 const BACKLOG_LEFT: f32 = 0.1;
 
+/// Less may be left of a flood, because a tenth of it can still fill the backends.
+const FLOOD_LEFT: f32 = 0.02;
+
 #[derive(Default)]
 pub(super) struct BacklogDrain {
     /// By how much the witnesses were delayed at its start.
@@ -38,6 +42,8 @@ pub(super) struct BacklogDrain {
 /// The requests from before the drain.
 #[derive(Default)]
 struct DrainBacklog {
+    /// True if a queue is already known, so that long polls may have turned into work.
+    awaits_polls: bool,
     /// Sources that would pass for long polls if they were not piling up.
     piling: BTreeSet<LoadSource>,
     /// The most requests that each source has had in the backends, and that all have.
@@ -59,6 +65,8 @@ struct DrainProbes {
     /// Those that were judged after the backlog had gone, and their least delay.
     clean: RequestCounts,
     least_delay: Option<f32>,
+    /// The witnesses that had late ones among those.
+    late: BTreeSet<LoadSource>,
 }
 
 /// What a drain has shown.
@@ -71,23 +79,42 @@ pub(super) enum Conclusion {
 }
 
 impl BacklogDrain {
-    pub(super) fn new(delay: f32) -> BacklogDrain {
+    pub(super) fn new(delay: f32, is_repeated: bool) -> BacklogDrain {
         BacklogDrain {
             delay,
+            backlog: DrainBacklog {
+                awaits_polls: is_repeated,
+                ..DrainBacklog::default()
+            },
             ..BacklogDrain::default()
         }
     }
 
-    /// Returns how long the requests from before have taken, if they have ended.
-    pub(super) fn backlog_time(&self) -> f32 {
-        self.backlog.nearly_gone_at.unwrap_or(0.0)
+    /// Returns the least delay that a slowdown must have. Probes that hang show none, but the
+    /// backlog has taken about as long.
+    pub(super) fn least_slowdown(&self) -> f32 {
+        let measured = self
+            .probes
+            .least_delay
+            .map_or(f32::MAX, |delay| 2.0 * delay);
+        measured.min(0.7 * self.backlog_time())
+    }
+
+    /// Returns the witnesses whose last probes were prompt, so that they cannot have turned costly.
+    pub(super) fn proven(&self) -> BTreeSet<LoadSource> {
+        let proven = self
+            .probes
+            .prompt
+            .iter()
+            .filter(|(_, prompt)| **prompt > 1.5);
+        proven.map(|(source, _)| *source).collect()
     }
 
     /// Sets the caps of all sources, including those that have appeared since the start.
     pub(super) fn hold(&self, sources: &Sources, witnesses: &Witnesses, caps: &mut SourceCaps) {
         for (source, own) in sources.iter() {
             let probes = if witnesses.contains(source) {
-                self.witness_slots(own, witnesses.traffic(sources).count())
+                self.witness_slots(own, witnesses.traffic(sources))
             } else if !caps.contains(source) && self.bypasses_queue(own) {
                 continue;
             } else if source.client().is_some() && !own.is_page() {
@@ -150,7 +177,25 @@ impl BacklogDrain {
             self.probes
                 .record_clean(probing, self.age > gone_at + late_after(pace.time));
         }
-        self.conclusion(sources, pace, peers)
+        let capped = witnesses
+            .traffic(sources)
+            .filter_map(|own| caps.get(own.source()));
+        let slots: f32 = capped.map(SourceCap::size).sum();
+        // The other nodes have accepted a slowdown, and would now report slow responses as prompt.
+        let are_released = peers.count() > 0.0 && in_flight > 3.0 * slots + 2.0 * peers.count();
+        if are_released && self.backlog.gone_at.is_some() && !self.probes.had_prompt() {
+            return Some(Conclusion::Slowdown);
+        }
+        self.conclusion(
+            sources,
+            self.probes.pace(witnesses.traffic(sources), pace),
+            peers,
+        )
+    }
+
+    /// Returns how long the requests from before have taken, if they have ended.
+    fn backlog_time(&self) -> f32 {
+        self.backlog.nearly_gone_at.unwrap_or(0.0)
     }
 
     fn conclusion(
@@ -170,7 +215,7 @@ impl BacklogDrain {
                 || waited > judged_after + 4.0 * pace.interval + 2.0
         });
         if prompt > 1.5 && self.age > judged_after + 0.5
-            || is_over && (prompt + clean.prompt > 0.5 || clean.late < 0.5)
+            || is_over && (self.probes.had_prompt() || clean.late < 0.5)
         {
             return Some(Conclusion::Queue);
         }
@@ -187,13 +232,24 @@ impl BacklogDrain {
         (is_over || hangs || self.age > DRAIN_MAX).then_some(Conclusion::Slowdown)
     }
 
-    /// Returns the probes that one of so many `witnesses` may have in flight.
-    fn witness_slots(&self, own: &SourceTraffic, witnesses: usize) -> f32 {
-        // Some of its probes may be long polls, or hang.
-        let first = if own.tolerance.late > 0.2 { 3.0 } else { 1.0 };
+    /// Returns the probes that one of the `witnesses` may have in flight.
+    fn witness_slots<'a>(
+        &self,
+        own: &SourceTraffic,
+        witnesses: impl Iterator<Item = &'a SourceTraffic> + Clone,
+    ) -> f32 {
+        // Some of its probes may be long polls, or hang. They may also have turned into work.
+        let first = match (
+            own.is_often_late(),
+            witnesses.clone().all(SourceTraffic::is_often_late),
+        ) {
+            (false, _) => 1.0,
+            (true, true) => 3.0,
+            (true, false) => return 1.0,
+        };
         let replaced = (self.silence / SILENCE_MAX).floor();
         // The earlier ones have waited behind the backlog.
-        let clean = match (self.backlog.gone_at, witnesses) {
+        let clean = match (self.backlog.gone_at, witnesses.count()) {
             (None, _) => 0.0,
             (Some(_), 1) => 2.0,
             (Some(_), _) => 1.0,
@@ -214,12 +270,15 @@ impl DrainBacklog {
     fn find_work<'a>(&mut self, sources: &'a Sources, caps: &SourceCaps) -> Vec<&'a SourceTraffic> {
         let piling = sources
             .all()
-            .filter(|own| own.is_piling_up() && (own.has_settled() || own.usual.sent < 1.0));
+            .filter(|own| own.is_piling_up() || own.is_newly_abandoned() || !own.has_settled());
         self.piling.extend(piling.map(SourceTraffic::source));
         let is_work = |own: &&SourceTraffic| {
             let source = own.source();
             caps.contains(source)
-                && (caps.is_flood(source) || !own.may_be_polls() || self.piling.contains(&source))
+                && (self.awaits_polls
+                    || caps.is_flood(source)
+                    || !own.may_be_polls()
+                    || self.piling.contains(&source))
         };
         sources.all().filter(is_work).collect()
     }
@@ -232,8 +291,11 @@ impl DrainBacklog {
         for own in work {
             let largest = self.largest.entry(own.source()).or_default();
             *largest = largest.max(own.all.backlog);
-            let has_polls = own.tolerance.late > 0.2 && own.usual.mean_time() > 1.0;
-            has_ended &= has_polls || own.all.backlog <= BACKLOG_LEFT * *largest;
+            let has_polls = own.is_often_late() && own.usual.mean_time() > 1.0;
+            let is_flood =
+                !own.is_page() && (own.is_surging() || self.piling.contains(&own.source()));
+            let left = if is_flood { FLOOD_LEFT } else { BACKLOG_LEFT };
+            has_ended &= has_polls || own.all.backlog <= left * *largest;
         }
         has_ended
     }
@@ -250,6 +312,27 @@ impl DrainBacklog {
 }
 
 impl DrainProbes {
+    fn had_prompt(&self) -> bool {
+        self.prompt.values().sum::<f32>() + self.clean.prompt > 0.5
+    }
+
+    /// A single witness that stays late may have turned costly, so the slowest of the others then
+    /// gets time to respond.
+    fn pace<'a>(
+        &self,
+        witnesses: impl Iterator<Item = &'a SourceTraffic>,
+        quickest: WitnessPace,
+    ) -> WitnessPace {
+        let others =
+            witnesses.filter(|own| self.late.len() == 1 && !self.late.contains(&own.source()));
+        WitnessPace {
+            time: others
+                .filter_map(|own| own.base)
+                .fold(quickest.time, f32::max),
+            ..quickest
+        }
+    }
+
     fn record<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic>, in_flight: f32) {
         let mut responses = 0.0;
         for own in witnesses {
@@ -275,7 +358,10 @@ impl DrainProbes {
         for own in witnesses {
             let new = own.all.new;
             self.clean.prompt += new.prompt;
-            self.clean.late += if is_recent { new.late } else { 0.0 };
+            if is_recent && new.late > 0.0 {
+                self.clean.late += new.late;
+                self.late.insert(own.source());
+            }
             if let Some(time) = new.typical_time() {
                 let delay = (time - own.base.unwrap_or(0.0)).max(0.0);
                 self.least_delay = Some(self.least_delay.map_or(delay, |least| least.min(delay)));

@@ -22,6 +22,7 @@ pub(super) struct Harm {
     delay: f32,
     outage: f32,
     lost: f32,
+    since_prompt: f32,
 }
 
 /// The shares of the requests that are late and lost while all is well.
@@ -34,6 +35,11 @@ pub(super) struct Tolerance {
 impl Harm {
     /// Adds the `new` requests of these `seconds`.
     pub(super) fn record(&mut self, new: RequestCounts, tolerance: Tolerance, seconds: f32) {
+        self.since_prompt = if new.prompt > 0.0 {
+            0.0
+        } else {
+            self.since_prompt + seconds
+        };
         let kept = (-seconds / MEMORY).exp();
         let beyond_usual = |part: f32| {
             let usual = tolerance.late.clamp(0.06, 0.9);
@@ -51,6 +57,11 @@ impl Harm {
         } else {
             0.0
         };
+    }
+
+    /// Reports whether the usual users, who send this `rate`, still get prompt responses.
+    pub(super) fn serves_usual_users(self, rate: f32) -> bool {
+        self.since_prompt < (6.0 / rate).max(1.0)
     }
 
     pub(super) fn is_prompt(self) -> bool {

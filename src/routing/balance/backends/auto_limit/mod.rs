@@ -12,12 +12,15 @@ mod controller;
 mod counts;
 mod detector;
 mod drain;
+mod growth;
 mod harm;
 mod peers;
 mod requests;
 mod rise;
+mod saturation;
 mod slowdowns;
 mod sources;
+mod startup;
 mod state;
 #[cfg(test)]
 mod tests;

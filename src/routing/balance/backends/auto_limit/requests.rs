@@ -106,7 +106,8 @@ impl SentRequests {
         if request.waited(now) > LATE_MIN.as_secs_f32() {
             counts.lost += request.weight;
             // Some clients leave before their requests would count as late.
-            if !request.is_late && number > self.backlog_end {
+            let is_overdue = request.waited(now) > request.base.unwrap_or(0.0);
+            if is_overdue && !request.is_late && number > self.backlog_end {
                 request.count_as_late(counts);
             }
         }

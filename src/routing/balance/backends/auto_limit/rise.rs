@@ -1,18 +1,25 @@
-//! Finds a queue that has been growing since the node started. Times are in seconds.
+//! Tells the responses from a growing queue from those to long polls. Times are in seconds.
 //!
-//! Its victims were never prompt, so they are not known as pages. Unlike long polls, they all get
-//! about equally late responses, and each block of those is later than the one before.
+//! They are all about equally late, and each block of them is later than the one before.
 
 use super::counts::RequestCounts;
 use super::harm::LOST_MIN;
 use super::sources::PAGE_TIME_MAX;
 
+/// The least responses of a block, and of one that takes less than [`BLOCK_TIME`]. A busy URL would
+/// soon have a short, even one by chance.
 const BLOCK_LENGTH: f32 = 6.0;
+const QUICK_BLOCK_LENGTH: f32 = 12.0;
+const BLOCK_TIME: f32 = 2.0;
 
-/// The response times of one URL class.
+/// The earlier blocks no longer count if one takes longer than this.
+const BLOCK_TIME_MAX: f32 = 60.0;
+
+/// The response times of one source.
 #[derive(Default)]
 pub(super) struct Rise {
     block: RequestCounts,
+    block_age: f32,
     /// The least time of any block, and that of the first in a row that were late alike.
     least: Option<f32>,
     level: Option<f32>,
@@ -23,25 +30,33 @@ pub(super) struct Rise {
 
 impl Rise {
     /// Adds the `new` requests of a class whose first ones have suggested this `usual` time.
-    pub(super) fn record(&mut self, new: RequestCounts, usual: f32) {
+    pub(super) fn record(&mut self, new: RequestCounts, usual: f32, seconds: f32) {
+        self.block_age += seconds;
+        if self.block_age > BLOCK_TIME_MAX {
+            self.end_row();
+        }
         let least = self.least.map_or(usual, |least| usual.min(least * 1.003));
         self.least = Some(least);
         self.block += new;
         let Some(time) = self.block.typical_time() else {
             return;
         };
-        if self.block.responses < BLOCK_LENGTH {
+        let length = if self.block_age >= BLOCK_TIME {
+            BLOCK_LENGTH
+        } else {
+            QUICK_BLOCK_LENGTH
+        };
+        if self.block.responses < length {
             return;
         }
+        self.block_age = 0.0;
         let block = std::mem::take(&mut self.block);
         let is_late = least < 2.0 * PAGE_TIME_MAX && time > 2.0 * least + 0.3;
         if is_late && block.spread() < 0.2 && block.responses > block.ended / 3.0 {
-            self.has_risen = time > 1.3 * *self.level.get_or_insert(time);
+            self.has_risen = time > 1.5 * *self.level.get_or_insert(time);
             self.lost += block.lost;
         } else {
-            self.level = None;
-            self.has_risen = false;
-            self.lost = 0.0;
+            self.end_row();
         }
     }
 
@@ -49,7 +64,17 @@ impl Rise {
         self.level.is_some()
     }
 
-    pub(super) fn shows_queue(&self) -> bool {
-        self.has_risen && self.lost > 2.0 * LOST_MIN
+    pub(super) fn has_risen(&self) -> bool {
+        self.has_risen
+    }
+
+    pub(super) fn loses_clients(&self) -> bool {
+        self.lost > 2.0 * LOST_MIN
+    }
+
+    fn end_row(&mut self) {
+        self.level = None;
+        self.has_risen = false;
+        self.lost = 0.0;
     }
 }

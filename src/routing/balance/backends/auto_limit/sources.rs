@@ -14,6 +14,9 @@ pub(super) const RECENT: f32 = 4.0;
 /// Requests that usually take longer may be long polls, and show a queue too late.
 pub(super) const PAGE_TIME_MAX: f32 = 4.5;
 
+/// A source is rare if it usually sends fewer requests than this in a second.
+const RARE: f32 = 0.25;
+
 /// What can get a cap. Each request counts for one: a heavy client, or else its URL class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum LoadSource {
@@ -82,6 +85,8 @@ impl Sources {
             own.base = own.usual.typical_time();
             if own.is_page() {
                 own.tolerance = own.usual.tolerance();
+                // A few late requests of a quiet page would excuse all further ones.
+                own.tolerance.late *= own.usual.sent / (own.usual.sent + RARE);
             }
         }
     }
@@ -121,10 +126,14 @@ impl Sources {
         } else {
             others.usual
         };
-        let is_slower = own.time() > 2.0 * others.time().max(usual.mean_time());
-        // In a queue, all take equally long.
-        let may_be_slower =
-            own.usual.sent == 0.0 && own.recent.late_share() > 0.5 && !others.may_be_polls();
+        // Just after a start, its slow requests are not yet usual.
+        let factor = if own.has_settled() { 2.0 } else { 3.0 };
+        let is_slower = own.time() > factor * others.time().max(usual.mean_time());
+        // In a queue, all take equally long, and any client may have two requests.
+        let may_be_slower = own.load() > 2.5
+            && own.usual.sent == 0.0
+            && own.recent.late_share() > 0.5
+            && !others.may_be_polls();
         is_surging && own.recent.sent > others.recent.sent / 4.0
             || (is_slower || may_be_slower) && own.load() > (others.load() / 5.0).max(1.2)
     }
@@ -143,7 +152,11 @@ impl SourceTraffic {
     /// have given up.
     pub(super) fn is_surging(&self) -> bool {
         let retries = (self.recent.lost / self.recent.sent.max(1.0)).min(1.0);
-        is_far_above(self.recent.sent, self.usual.sent * RECENT * (1.0 + retries))
+        let rate = self.usual.sent * (1.0 + retries);
+        // Rare requests that take long stand out only among those in flight.
+        let time = self.time().max(self.usual.mean_time()).max(10.0);
+        is_far_above(self.recent.sent, rate * RECENT)
+            || rate < RARE && is_far_above(self.all.in_flight, rate * time)
     }
 
     /// Returns its requests in flight, now or lately.
@@ -205,6 +218,25 @@ impl SourceTraffic {
         (time < share * usual && self.recent.responses > needed).then_some(time)
     }
 
+    /// Returns the time of a source that is not known as a page, if it now responds like one.
+    pub(super) fn time_as_page(&self) -> Option<f32> {
+        let (time, usual) = self.recent.typical_time().zip(self.usual.typical_time())?;
+        let is_prompt = self.recent.prompt > 2.0 && self.recent.late_share() < 0.3;
+        (!self.is_page() && is_prompt && time < PAGE_TIME_MAX).then_some(time.min(usual))
+    }
+
+    pub(super) fn is_as_quick_as_usual(&self) -> bool {
+        let times = self.recent_time().zip(self.usual.typical_time());
+        times.is_some_and(|(time, usual)| time < 1.3 * usual)
+    }
+
+    /// Reports whether it is far quicker than in a slowdown that was accepted, or has had none.
+    pub(super) fn has_recovered(&self) -> bool {
+        let usual = self.usual.typical_time().unwrap_or(0.0);
+        let times = self.recent_time().zip(self.base);
+        times.is_some_and(|(time, base)| time < 0.5 * base || base < 1.5 * usual)
+    }
+
     /// Returns the requests that it would have in flight at its usual rate, if each took longer by
     /// this `delay`.
     pub(super) fn usual_load(&self, delay: f32) -> f32 {
@@ -220,6 +252,40 @@ impl SourceTraffic {
 
     pub(super) fn may_be_polls(&self) -> bool {
         self.usual.mean_time() > PAGE_TIME_MAX
+    }
+
+    /// Reports whether it is a URL class whose first responses were as quick as those of a page.
+    pub(super) fn may_be_page(&self) -> bool {
+        self.client.is_none() && self.base.is_some_and(|base| base < PAGE_TIME_MAX)
+    }
+
+    /// Reports whether most of its usual requests are too quick for long polls.
+    pub(super) fn is_quick_page(&self) -> bool {
+        self.is_page() && self.usual.typical_time().is_some_and(|time| time < 0.25)
+    }
+
+    /// Reports whether a few long polls make up most of the usual load of a quick page.
+    pub(super) fn is_page_with_polls(&self) -> bool {
+        let typical = self.usual.typical_time().unwrap_or(0.0);
+        self.is_quick_page() && self.usual.mean_time() > 4.0 * typical
+    }
+
+    pub(super) fn is_often_late(&self) -> bool {
+        self.tolerance.late > 0.2
+    }
+
+    /// Reports whether it has been accepted that nearly all of its requests are late.
+    pub(super) fn hangs(&self) -> bool {
+        self.tolerance.late > 0.9
+    }
+
+    pub(super) fn has_lost_clients(&self) -> bool {
+        self.recent.lost > 0.1
+    }
+
+    /// Reports whether most of its clients leave, although they usually wait.
+    pub(super) fn is_newly_abandoned(&self) -> bool {
+        self.recent.lost > 0.5 * self.recent.sent + 2.0 && self.usual.tolerance().lost < 0.2
     }
 
     /// Reports whether it has clearly more requests in flight than usual.

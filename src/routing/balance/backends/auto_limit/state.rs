@@ -31,11 +31,20 @@ const REVIEW: f64 = 0.25;
 const FIRST_OUTAGE_MAX: f32 = 1.0;
 const LOSSES_MAX: f32 = 60.0;
 
-/// With caps, it starts after an outage of this length, or of the second if a cut is taking effect.
+/// With caps, it starts after an outage of this length. A young node knows too little to judge a
+/// drain well, so it gives a deep cut up to the second time to take effect.
 const OUTAGE_MAX: f32 = 4.0;
 const SETTLING_OUTAGE_MAX: f32 = 20.0;
 
-/// It also starts if pages are held back, and none has been prompt for this long.
+/// For this long after a limit that has helped, an outage needs no further evidence.
+const QUEUE_MEMORY: f64 = 120.0;
+
+/// A flood gets a cap before clients are lost if the pages are delayed by this time, or if its own
+/// requests take as long and any delay has lasted for [`LASTING_DELAY`].
+const LONG_DELAY: f32 = 8.0;
+const LASTING_DELAY: f32 = 15.0;
+
+/// A drain also starts if pages are held back, and none has been prompt for this long.
 const UNCONFIRMED_MAX: f32 = 20.0;
 
 /// A node tells the others for this long that it has begun a drain, and joins none for the second.
@@ -59,11 +68,18 @@ pub(super) struct LimitState {
     witnesses: Witnesses,
     caps: SourceCaps,
     drain: Option<BacklogDrain>,
-    /// When the last drain began.
-    drain_began: f64,
-    /// The delay of the pages when the limit last started.
-    delay: f32,
+    last: LastLimit,
     group: GroupTraits,
+}
+
+/// What is remembered of the current limit, or of the one before.
+#[derive(Default)]
+struct LastLimit {
+    drain_began: f64,
+    /// The delay of the pages at its start.
+    delay: f32,
+    /// When requests last waited for it, if it has helped or might have.
+    queued: Option<f64>,
 }
 
 /// The URL classes that have had requests.
@@ -102,6 +118,7 @@ pub struct HandedLimit {
 
 impl LimitState {
     pub(super) fn send(&mut self, flow: FlowId, known: KnownClass, weight: f32) -> u64 {
+        self.usual.resume(self.now);
         if self.classes.urls.is_empty() && self.usual.is_empty() && known.rate.is_some() {
             self.classes.late_start = Some(self.now);
         }
@@ -178,7 +195,7 @@ impl LimitState {
                     .pace(&self.sources)
                     .map_or(0.0, |pace| pace.time),
             ),
-            delay: duration(self.delay),
+            delay: duration(self.last.delay),
             patience: None,
         })
     }
@@ -188,7 +205,7 @@ impl LimitState {
     }
 
     pub(super) fn alert(&self) -> LimitAlert {
-        if self.drain.is_some() && self.now < self.drain_began + DRAIN_ALERT {
+        if self.drain.is_some() && self.now < self.last.drain_began + DRAIN_ALERT {
             LimitAlert::Drain
         } else if !self.caps.is_empty() || self.witnesses.are_suspicious() {
             LimitAlert::Trouble
@@ -240,9 +257,12 @@ impl LimitState {
     }
 
     pub(super) fn turn_off(&mut self) {
-        // The requests in flight keep their numbers.
+        self.usual.pause(self.now);
+        // The requests in flight keep their numbers. If the key returns during a flood, that must
+        // not pass for usual traffic.
         *self = LimitState {
             requests: std::mem::take(&mut self.requests),
+            usual: std::mem::take(&mut self.usual),
             ..LimitState::default()
         };
     }
@@ -253,7 +273,7 @@ impl LimitState {
         if self.now == 0.0 || now + 2.0 < self.now {
             self.now = now;
             self.reviewed = now;
-            self.drain_began = 0.0;
+            self.last.drain_began = 0.0;
             self.peers = PeerReports::default();
         }
         self.now = self.now.max(now);
@@ -290,11 +310,18 @@ impl LimitState {
             .collect();
         self.caps.advance(
             &self.sources,
+            &self.witnesses,
             &self.peers,
             |source| waits.contains(&source),
             seconds,
         );
-        self.witnesses.review(&self.sources, &self.caps, seconds);
+        self.witnesses.review(
+            &self.sources,
+            &self.caps,
+            self.usual.is_mature(),
+            self.group.has_affinity,
+            seconds,
+        );
         if let Some(drain) = self.drain.take() {
             self.continue_drain(drain, seconds);
         } else if self.needs_drain() {
@@ -331,16 +358,19 @@ impl LimitState {
                 .sources
                 .clients()
                 .filter(|client| source == LoadSource::Url(client.url));
-            counted.min(clients.map(|client| client.local.in_flight).sum::<f32>() as u32)
+            let mut exempt: f32 = clients.map(|client| client.local.in_flight).sum();
+            // A backlog at one backend must not keep a page from the others.
+            if !cap.is_flood() && self.witnesses.contains(source) && own.is_page() {
+                exempt += own.local.backlog;
+                elsewhere -= own.all.backlog - own.local.backlog;
+            }
+            counted.min(exempt as u32)
         };
         let free = total.saturating_sub(elsewhere.round() as u32);
-        match self
-            .peers
-            .share(total, source, cap.is_flood() && own.time() > 2.0, self.now)
-            .min(free)
-        {
+        let is_slow = (cap.is_flood() || cap.harmful().is_some()) && cap.request_time(&own) > 2.0;
+        match self.peers.share(total, source, is_slow, self.now).min(free) {
             0 => 0,
-            slots => slots + exempt,
+            slots => slots.saturating_add(exempt),
         }
     }
 
@@ -365,13 +395,16 @@ impl LimitState {
 
     fn needs_drain(&self) -> bool {
         let outage = self.witnesses.outage_for();
-        if self.peers.alert() == LimitAlert::Drain && self.now > self.drain_began + JOIN_PAUSE {
+        if self.peers.alert() == LimitAlert::Drain && self.now > self.last.drain_began + JOIN_PAUSE
+        {
             true
         } else if self.is_active() {
-            let is_settling = self.caps.is_settling(self.pace(), &self.peers);
             let holds_page = self.caps.iter().any(|(source, cap)| {
                 self.witnesses.contains(source) && cap.is_held() && !cap.is_flood()
             });
+            let is_settling = self.usual.is_young()
+                && self.caps.has_stopped_flood()
+                && self.caps.is_settling(self.pace(), &self.peers);
             outage
                 > if is_settling {
                     SETTLING_OUTAGE_MAX
@@ -381,18 +414,21 @@ impl LimitState {
                 || holds_page
                     && self.witnesses.since_prompt() > UNCONFIRMED_MAX + self.pace().round()
         } else {
-            outage > FIRST_OUTAGE_MAX && self.has_suspect(0.2)
+            let had_queue = self.last.queued.is_some() && self.witnesses.has_late_url();
+            outage > FIRST_OUTAGE_MAX && (had_queue || self.has_suspect(0.2))
                 || self.witnesses.has_growing_queue(self.group.has_affinity)
                 || self.witnesses.losses_for() > LOSSES_MAX
         }
     }
 
     fn begin_drain(&mut self) {
-        self.delay = self.witnesses.delay(&self.sources);
-        self.drain_began = self.now;
+        self.last.delay = self.witnesses.delay(&self.sources);
+        self.last.drain_began = self.now;
         self.requests.mark_backlog();
-        self.witnesses.choose(&self.sources, self.delay);
-        let drain = self.drain.insert(BacklogDrain::new(self.delay));
+        self.witnesses
+            .choose(&self.sources, &self.caps, self.last.delay);
+        let drain = BacklogDrain::new(self.last.delay, self.is_active());
+        let drain = self.drain.insert(drain);
         drain.hold(&self.sources, &self.witnesses, &mut self.caps);
     }
 
@@ -407,55 +443,65 @@ impl LimitState {
         ) {
             None => self.drain = Some(drain),
             Some(Conclusion::Queue) => {
+                self.last.queued = Some(self.now);
                 self.witnesses.admit_doubtful();
-                self.caps.open(&self.sources, &self.witnesses);
+                self.caps
+                    .open(&self.sources, &self.witnesses, drain.proven());
                 self.witnesses.start_over();
             }
             Some(Conclusion::QueueAndSlowdown(delay)) => {
                 self.slowdowns
                     .accept_probes(self.witnesses.traffic(&self.sources), delay);
                 self.witnesses.admit_doubtful();
-                self.caps.open(&self.sources, &self.witnesses);
+                self.caps
+                    .open(&self.sources, &self.witnesses, BTreeSet::new());
                 self.begin_slowdown();
             }
-            Some(Conclusion::Slowdown) => self.accept_slowdown(drain.backlog_time()),
+            Some(Conclusion::Slowdown) => self.accept_slowdown(drain.least_slowdown()),
         }
     }
 
-    fn accept_slowdown(&mut self, backlog_time: f32) {
+    fn accept_slowdown(&mut self, least_delay: f32) {
         let witnesses = self.witnesses.traffic(&self.sources);
         let delays =
             witnesses.map(|own| own.slower_time() - own.usual.typical_time().unwrap_or(0.0));
-        let delay = delays
-            .reduce(f32::min)
-            .unwrap_or(0.0)
-            .max(0.7 * backlog_time);
+        let delay = delays.reduce(f32::min).unwrap_or(0.0).max(least_delay);
         let pages = self.sources.all().filter(|own| {
             self.witnesses.contains(own.source())
-                || own.is_page() && self.caps.contains(own.source())
+                || own.is_page() && self.caps.contains(own.source()) && !own.is_as_quick_as_usual()
         });
         self.slowdowns.accept(pages, delay);
         if let Some(single) = self.witnesses.replace_single(&self.sources, &self.caps) {
             let needed = self
                 .sources
                 .get(single)
-                .usual_load(delay.min(1.5 * self.delay));
-            self.caps.open(&self.sources, &self.witnesses);
+                .usual_load(delay.min(1.5 * self.last.delay));
+            self.caps
+                .open(&self.sources, &self.witnesses, BTreeSet::new());
             self.caps.suspect(single, needed / 4.0);
         } else {
-            self.caps.release(&self.sources, delay);
+            self.caps.release(&self.sources, &self.witnesses, delay);
         }
         self.begin_slowdown();
     }
 
     fn begin_slowdown(&mut self) {
+        self.last.queued = None;
         self.slowdowns.apply(&mut self.sources, 0.0);
         self.requests.mark_backlog();
         self.witnesses.start_over();
     }
 
     fn adjust_caps(&mut self) {
-        self.caps.update(&self.sources, &self.peers);
+        self.last.queued = self
+            .last
+            .queued
+            .filter(|time| self.now < time + QUEUE_MEMORY);
+        if self.caps.has_deferred() || self.last.queued.is_some() && self.is_active() {
+            self.last.queued = Some(self.now);
+        }
+        self.caps
+            .update(&self.sources, &self.witnesses, &self.peers);
         self.caps.set_floors(
             &self.sources,
             &self.witnesses,
@@ -477,15 +523,30 @@ impl LimitState {
         }
     }
 
+    /// Reports whether a `delay` of the pages justifies the first cap, without a drain.
+    fn needs_cap(&self, delay: f32) -> bool {
+        // Just after a start, long polls and slow URLs stand out by chance.
+        let has_losses = if self.usual.is_young() {
+            self.witnesses.outage_for() > 0.0
+        } else {
+            self.witnesses.losses_for() > 0.0
+        };
+        // Patient clients would let a flood build a backlog of minutes.
+        let has_backlog = delay > LONG_DELAY
+            || self.witnesses.delayed_for() > LASTING_DELAY
+                && self
+                    .sources
+                    .all()
+                    .any(|own| own.is_surging() && own.time() > LONG_DELAY);
+        has_losses && self.has_suspect(0.2) || has_backlog && self.has_suspect(0.5)
+    }
+
     fn cut_caps(&mut self, delay: f32) {
         if !self.is_active() {
-            // Patient clients would let a flood build a backlog of minutes.
-            let has_harm = self.witnesses.losses_for() > 0.0 && self.has_suspect(0.2)
-                || delay > 8.0 && self.has_suspect(0.5);
-            if !has_harm {
+            if !self.needs_cap(delay) {
                 return;
             }
-            self.delay = delay;
+            self.last.delay = delay;
         }
         if !self.caps.cut(&self.sources, &self.witnesses, delay) {
             self.slowdowns
@@ -497,13 +558,10 @@ impl LimitState {
 
     fn learn(&mut self, local: &NodeFlows, seconds: f32) {
         if !self.is_active() {
-            let weight = match self.witnesses.verdict() {
-                PageVerdict::Prompt => 1.0,
-                PageVerdict::Unclear => 0.2,
-                PageVerdict::Delayed(_) => 0.02,
-            };
+            let weight = self.witnesses.learning_weight(&self.sources);
             self.usual.learn(&local.samples, seconds, weight);
-        } else if self.usual.is_young() {
+        }
+        if !self.caps.is_empty() {
             self.correct_usual_times();
         }
     }
@@ -511,10 +569,16 @@ impl LimitState {
     /// Replaces the times that were learned in a queue, just after a start.
     fn correct_usual_times(&mut self) {
         for own in self.sources.all() {
-            let is_unsettled = !own.has_settled() && !own.may_be_polls() && own.client.is_none();
-            if (is_unsettled || self.witnesses.contains(own.source()))
-                && let Some(time) = own.time_far_below_usual()
-            {
+            let time = if self.usual.is_mature() && own.is_page() {
+                None
+            } else if self.witnesses.contains(own.source()) {
+                own.time_as_page().or(own.time_far_below_usual())
+            } else if !own.has_settled() && !own.may_be_polls() && own.client.is_none() {
+                own.time_far_below_usual()
+            } else {
+                None
+            };
+            if let Some(time) = time {
                 let is_own = |flow: FlowId| match own.client {
                     Some(_) => flow.client == own.client,
                     None => {

@@ -10,7 +10,8 @@ use super::drain::{BacklogDrain, Conclusion};
 use super::harm::{Harm, Tolerance};
 use super::peers::PeerReports;
 use super::requests::{FlowId, SentRequests};
-use super::sources::{LoadSource, Sources};
+use super::sources::{LoadSource, SourceTraffic, Sources};
+use super::state::{GroupTraits, KnownClass, LimitState};
 use super::witnesses::Witnesses;
 use super::*;
 
@@ -88,12 +89,46 @@ fn cap_grows_slowly_near_the_size_that_did_harm() {
 #[test]
 fn cap_below_one_pauses_between_requests() {
     let mut cap = SourceCap::new(0.25, true);
-    cap.advance(1.0, 1.0);
+    let mut busy = SourceTraffic::default();
+    busy.all.new.busy = 1.0;
+    cap.advance(&busy, None, 1.0);
     let slots = [(); 3].map(|()| {
-        cap.advance(1.0, 0.0);
+        cap.advance(&SourceTraffic::default(), None, 1.0);
         cap.slots()
     });
     assert_eq!(slots, [0, 0, 1]);
+}
+
+/// Sends ten quick requests a second in these seconds, or only lets them pass.
+fn pass(state: &mut LimitState, seconds: std::ops::Range<u32>, sends: bool) {
+    let known = KnownClass {
+        class: UrlClass::from(0),
+        time: None,
+        rate: None,
+        is_prompt: true,
+        group: GroupTraits::default(),
+    };
+    for tenth in 10 * seconds.start..10 * seconds.end {
+        if state.advance(f64::from(tenth) / 10.0) {
+            state.review(&std::collections::BTreeSet::new());
+        }
+        if sends {
+            let number = state.send(PAGE, known, 1.0);
+            state.end(number, Some(0.05));
+        }
+    }
+}
+
+/// It was learned again from the flood during which the key returned.
+#[test]
+fn usual_traffic_is_kept_without_the_key() {
+    let mut state = LimitState::default();
+    pass(&mut state, 1..200, true);
+    let before = format!("{:?}", state.hand_over());
+    assert_ne!(before, format!("{:?}", HandedLimit::default()));
+    state.turn_off();
+    pass(&mut state, 200..500, false);
+    assert_eq!(format!("{:?}", state.hand_over()), before);
 }
 
 #[test]
@@ -128,7 +163,7 @@ fn drain_without_witnesses_ends_although_its_backlog_stays() {
     own.all.backlog = 10.0;
     own.all.new = RequestCounts::steady(1.0, 0.1, 0.0);
     let (witnesses, mut caps) = (Witnesses::default(), SourceCaps::default());
-    let mut drain = BacklogDrain::new(1.0);
+    let mut drain = BacklogDrain::new(1.0, false);
     drain.hold(&sources, &witnesses, &mut caps);
     let mut review = || drain.review(&sources, &witnesses, &caps, &PeerReports::default(), 1.0);
     let end = (1..300).find_map(|second| Some((second, review()?)));

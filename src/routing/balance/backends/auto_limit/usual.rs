@@ -2,7 +2,7 @@
 //! seconds.
 //!
 //! Counts pass through two exponential filters, so the first seconds of a flood hardly count, even
-//! if nobody has noticed it yet.
+//! before it is detected.
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,9 @@ const LAG: f32 = 60.0;
 /// The counts of a URL class are incomplete for at least this long.
 const SETTLING: f32 = 6.0;
 
+/// All is forgotten after a pause of this length.
+const PAUSE_MAX: f64 = 600.0;
+
 /// The number of flows of single clients that outlast a review.
 const CLIENT_FLOWS_MAX: usize = 32;
 
@@ -26,6 +29,8 @@ pub(super) struct UsualTraffic {
     seconds: [f32; 2],
     /// For how long each URL class has been learned.
     ages: BTreeMap<UrlId, f32>,
+    /// Since when no requests have been counted, because the key was removed.
+    paused: Option<f64>,
 }
 
 impl UsualTraffic {
@@ -36,6 +41,11 @@ impl UsualTraffic {
     /// Reports whether it has learned so little that an incident may have become usual.
     pub(super) fn is_young(&self) -> bool {
         self.seconds[0] < LAG / 2.0
+    }
+
+    /// Reports whether it has learned for over two minutes, so that even long polls are known.
+    pub(super) fn is_mature(&self) -> bool {
+        self.seconds[0] >= 0.9 * LAG
     }
 
     /// Returns the usual requests in a second. A client has a flow of its own if it sends a good
@@ -68,6 +78,20 @@ impl UsualTraffic {
         flows
     }
 
+    pub(super) fn pause(&mut self, now: f64) {
+        self.paused.get_or_insert(now);
+    }
+
+    pub(super) fn resume(&mut self, now: f64) {
+        if self
+            .paused
+            .take()
+            .is_some_and(|time| now > time + PAUSE_MAX)
+        {
+            *self = UsualTraffic::default();
+        }
+    }
+
     /// Takes these requests a second as usual for a flow.
     pub(super) fn assume(&mut self, flow: FlowId, counts: RequestCounts) {
         if self.flows.is_empty() {
@@ -88,6 +112,9 @@ impl UsualTraffic {
 
     /// Learns from the `new` requests of some `seconds`, with a `weight` of up to one.
     pub(super) fn learn(&mut self, new: &BTreeMap<FlowId, FlowSample>, seconds: f32, weight: f32) {
+        if self.paused.is_some() {
+            return;
+        }
         for (id, flow) in new {
             let mut known = self.flows.range(id.shared()..);
             if known.next().is_none_or(|(other, _)| other.url != id.url) {
@@ -97,7 +124,7 @@ impl UsualTraffic {
         }
         self.merge_small_clients();
         self.ages.retain(|_, age| {
-            *age += seconds * weight;
+            *age += seconds;
             *age < 2.0 * LAG
         });
         let step = 1.0 - (-seconds * weight / LAG).exp();

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
 use super::harm::Harm;
-use super::rise::Rise;
-use super::sources::{LoadSource, PAGE_TIME_MAX, SourceTraffic, Sources};
+use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
+use super::startup::StartupQueue;
 
 /// The backends have stopped responding after this long without a late response.
 const SILENCE: f32 = 8.0;
@@ -22,22 +22,31 @@ pub(super) struct Witnesses {
     urls: BTreeMap<LoadSource, Harm>,
     /// That of the witnesses and the quiet pages together, as far as they are not held back.
     all: Harm,
-    /// The requests of URL classes that are not known as pages, since they have all been late
-    /// alike.
-    rising: BTreeMap<LoadSource, Rise>,
+    startup: StartupQueue,
     /// That of the pages whose lateness counts.
     verdict: PageVerdict,
     /// For how long clients have been giving up, and for how long nearly all requests were late.
     losses_for: f32,
     outage_for: f32,
+    trend: DelayTrend,
+    /// The time since the last prompt response to a witness, and since the newest of those
+    /// requests was sent.
+    since_prompt: f32,
+    since_sent: f32,
+    /// For how long the pages have not been delayed, or have been.
+    prompt_for: f32,
+    delayed_for: f32,
+}
+
+/// Tells a queue that keeps growing from a sudden delay.
+#[derive(Default)]
+struct DelayTrend {
     /// The time since the last late response, and since the first after a silence.
     silence: f32,
     responding_for: f32,
     /// The least number of requests in flight since then, once a sudden delay would have settled.
     level: Option<f32>,
     is_growing: bool,
-    since_prompt: f32,
-    prompt_for: f32,
 }
 
 /// What the pages show now.
@@ -111,6 +120,12 @@ impl Witnesses {
         })
     }
 
+    /// Returns how long the slowest takes now, of those that are frequent enough to tell.
+    pub(super) fn time(&self, sources: &Sources) -> Option<f32> {
+        let frequent = self.traffic(sources).filter(|own| own.recent.sent > RECENT);
+        frequent.map(SourceTraffic::time).reduce(f32::max)
+    }
+
     pub(super) fn verdict(&self) -> PageVerdict {
         self.verdict
     }
@@ -129,12 +144,26 @@ impl Witnesses {
             && self.is_late_alone(source)
     }
 
+    /// Reports whether more than single clients are late, who could have made themselves so.
+    pub(super) fn has_late_url(&self) -> bool {
+        let mut late = self.urls.iter().filter(|(_, harm)| harm.is_late());
+        late.any(|(source, _)| source.client().is_none())
+    }
+
     pub(super) fn prompt_for(&self) -> f32 {
         self.prompt_for
     }
 
     pub(super) fn since_prompt(&self) -> f32 {
         self.since_prompt
+    }
+
+    pub(super) fn since_sent(&self) -> f32 {
+        self.since_sent
+    }
+
+    pub(super) fn delayed_for(&self) -> f32 {
+        self.delayed_for
     }
 
     pub(super) fn losses_for(&self) -> f32 {
@@ -148,18 +177,35 @@ impl Witnesses {
     /// Reports whether clients give up, and the delay has kept growing. A pause or a slow database
     /// makes only one step.
     pub(super) fn has_growing_queue(&self, has_affinity: bool) -> bool {
-        let mut rising = self.rising.values();
-        self.is_growing && (self.outage_for > 1.0 || has_affinity && self.losses_for > 4.0)
-            || rising.any(Rise::shows_queue)
+        self.trend.is_growing && (self.outage_for > 1.0 || has_affinity && self.losses_for > 4.0)
+            || self.startup.is_growing()
     }
 
     pub(super) fn are_suspicious(&self) -> bool {
-        self.harms().any(Harm::is_suspicious) || self.rising.values().any(Rise::is_late)
+        self.harms().any(Harm::is_suspicious) || self.startup.is_suspicious()
     }
 
-    pub(super) fn review(&mut self, sources: &Sources, caps: &SourceCaps, seconds: f32) {
-        self.record(sources, caps, seconds);
-        self.find_rising(sources, caps);
+    /// Returns how much the present requests may count for what is usual, from 0 to 1.
+    pub(super) fn learning_weight(&self, sources: &Sources) -> f32 {
+        match self.verdict {
+            PageVerdict::Prompt if self.startup.has_delay(sources) => 0.05,
+            PageVerdict::Prompt => 1.0,
+            PageVerdict::Unclear => 0.2,
+            PageVerdict::Delayed(_) => 0.02,
+        }
+    }
+
+    pub(super) fn review(
+        &mut self,
+        sources: &Sources,
+        caps: &SourceCaps,
+        is_mature: bool,
+        has_affinity: bool,
+        seconds: f32,
+    ) {
+        self.record(sources, caps, has_affinity, seconds);
+        self.startup
+            .review(sources, caps, is_mature, has_affinity, seconds);
         let counted = self.counted(caps);
         let is_delayed = self.all.is_delayed() || counted.iter().any(|(_, harm)| harm.is_delayed());
         self.verdict = if is_delayed {
@@ -174,22 +220,15 @@ impl Witnesses {
         // One of many URL classes has a few late requests in a row by chance.
         let has_outage =
             self.all.has_outage(3.7) || counted.iter().any(|(_, harm)| harm.has_outage(10.0));
-        self.losses_for = if has_losses {
-            self.losses_for + seconds
-        } else {
-            0.0
-        };
-        self.outage_for = if has_outage {
-            self.outage_for + seconds
-        } else {
-            0.0
-        };
-        self.prompt_for = if is_delayed {
-            0.0
-        } else {
-            self.prompt_for + seconds
-        };
-        self.look_for_growth(sources, seconds);
+        for (time, goes_on) in [
+            (&mut self.losses_for, has_losses),
+            (&mut self.outage_for, has_outage),
+            (&mut self.prompt_for, !is_delayed),
+            (&mut self.delayed_for, is_delayed),
+        ] {
+            *time = if goes_on { *time + seconds } else { 0.0 };
+        }
+        self.trend.review(self.verdict, sources, seconds);
         if caps.is_empty() && !is_delayed {
             self.witnesses.clear();
         }
@@ -198,7 +237,7 @@ impl Witnesses {
     /// Returns by how much the late pages are delayed at least.
     pub(super) fn delay(&self, sources: &Sources) -> f32 {
         let is_late = |own: &&SourceTraffic| {
-            self.rising.get(&own.source()).is_some_and(Rise::is_late)
+            self.startup.is_late(own.source())
                 || self
                     .urls
                     .get(&own.source())
@@ -210,30 +249,24 @@ impl Witnesses {
 
     /// Chooses the witnesses of a drain: the pages that are late by about this `delay`, or would
     /// be.
-    pub(super) fn choose(&mut self, sources: &Sources, delay: f32) {
-        let mut witnesses: Vec<_> = sources
-            .all()
-            .filter(|own| self.may_witness(own, delay))
-            .collect();
-        let is_telling = |own: &&SourceTraffic| {
-            own.base.is_some_and(|base| base < PAGE_TIME_MAX)
-                && (own.client.is_none() || !sources.stands_out(own.source()))
-        };
-        if witnesses.iter().any(is_telling) {
-            witnesses.retain(is_telling);
-        }
-        // A page that is only sometimes late has prompt responses even in a slowdown.
+    pub(super) fn choose(&mut self, sources: &Sources, caps: &SourceCaps, delay: f32) {
+        let candidates = self.candidates(sources, delay);
+        // A page that is only sometimes late, or slower than the delay, has prompt responses even
+        // in a slowdown.
         let is_all_late = |own: &&SourceTraffic| {
-            own.recent.late_share() > 0.6
-                || self
-                    .urls
-                    .get(&own.source())
-                    .is_none_or(|harm| harm.has_outage(3.0) || harm.score() > 14.0)
+            let harm = self.urls.get(&own.source());
+            own.base.is_none_or(|base| base < delay)
+                && (own.recent.late_share() > 0.6
+                    || harm.is_none_or(|harm| harm.has_outage(3.0) || harm.score() > 14.0))
         };
-        let has_all_late = witnesses.iter().any(is_all_late);
-        let (sure, doubtful): (Vec<_>, Vec<_>) = witnesses
+        let has_all_late = candidates.iter().any(is_all_late);
+        let (mut sure, doubtful): (Vec<&SourceTraffic>, Vec<_>) = candidates
             .into_iter()
             .partition(|own| !has_all_late || is_all_late(own));
+        if sure.iter().all(|own| caps.is_flood(own.source())) {
+            let earlier = sources.all().filter(|own| self.contains(own.source()));
+            sure.extend(earlier.filter(|own| own.is_page() && !caps.may_be_costly(own.source())));
+        }
         self.witnesses = sure.into_iter().map(SourceTraffic::source).collect();
         self.doubtful = doubtful.into_iter().map(SourceTraffic::source).collect();
         // They may have turned costly, and slow pages may not have shown that yet.
@@ -242,9 +275,9 @@ impl Witnesses {
             .iter()
             .all(|source| source.client().is_some());
         if are_clients || self.witnesses.len() == 1 {
-            let pages = sources
-                .all()
-                .filter(|own| own.client.is_none() && own.is_page() && own.time() > delay / 4.0);
+            let pages = sources.all().filter(|own| {
+                own.may_be_page() && (are_clients || own.is_page()) && own.time() > delay / 4.0
+            });
             self.doubtful.extend(pages.map(SourceTraffic::source));
         }
     }
@@ -261,9 +294,13 @@ impl Witnesses {
         sources: &Sources,
         caps: &SourceCaps,
     ) -> Option<LoadSource> {
-        let pages = sources
-            .all()
-            .filter(|own| own.is_page() && own.usual.sent > 0.05);
+        // The clients of its URL class would wait for its cap.
+        let pages = sources.all().filter(|own| {
+            own.is_page()
+                && !own.may_be_polls()
+                && own.usual.sent > 0.05
+                && !self.contains(LoadSource::Url(own.url))
+        });
         let others: BTreeSet<_> = pages
             .map(SourceTraffic::source)
             .filter(|source| {
@@ -290,6 +327,28 @@ impl Witnesses {
         self.urls.values_mut().for_each(Harm::forget_delay);
     }
 
+    /// Returns the sources that are late by about this `delay`, or the most telling of them.
+    fn candidates<'a>(&self, sources: &'a Sources, delay: f32) -> Vec<&'a SourceTraffic> {
+        let mut late: Vec<_> = sources
+            .all()
+            .filter(|own| self.may_witness(own, delay))
+            .collect();
+        prefer(&mut late, |own| {
+            own.base.is_some_and(|base| base < PAGE_TIME_MAX)
+                && (own.client.is_none() || !sources.stands_out(own.source()))
+        });
+        // Just after a start, long polls are late too, but most of them keep their clients.
+        prefer(&mut late, SourceTraffic::is_page);
+        prefer(&mut late, |own| own.is_page() || own.has_lost_clients());
+        if late.is_empty() {
+            let urls = sources
+                .all()
+                .filter(|own| own.may_be_page() && !own.is_surging());
+            late.extend(urls.filter(|own| own.time() > delay / 4.0));
+        }
+        late
+    }
+
     fn may_witness(&self, own: &SourceTraffic, delay: f32) -> bool {
         let harm = self.urls.get(&own.source());
         let is_quicker_than = |time: f32| own.base.is_some_and(|base| base < time);
@@ -298,28 +357,30 @@ impl Witnesses {
             || own.recent.judged() < 0.5 && is_quicker_than(delay);
         // Just after a start, no URL class is known as a page.
         let is_unsettled = !own.has_settled() && self.urls.is_empty();
-        let may_be_page = own.client.is_none()
-            && is_quicker_than(PAGE_TIME_MAX)
-            && (is_quicker_than(delay / 2.0) || is_unsettled);
-        is_late && (harm.is_some() || may_be_page)
-            || self.rising.get(&own.source()).is_some_and(Rise::is_late)
+        let may_be_page = own.may_be_page() && (is_quicker_than(delay / 2.0) || is_unsettled);
+        is_late && (harm.is_some() || may_be_page) || self.startup.has_victim(own, delay)
     }
 
     fn harms(&self) -> impl Iterator<Item = Harm> {
         self.urls.values().copied().chain([self.all])
     }
 
-    fn record(&mut self, sources: &Sources, caps: &SourceCaps, seconds: f32) {
+    fn record(&mut self, sources: &Sources, caps: &SourceCaps, has_affinity: bool, seconds: f32) {
         let mut before = std::mem::take(&mut self.urls);
         let mut new = RequestCounts::default();
         let mut usual = RequestCounts::default();
         self.since_prompt += seconds;
+        self.since_sent += seconds;
+        let has_trouble = !caps.is_empty() || self.delayed_for > 0.0;
         for own in sources.all() {
             let is_witness = self.witnesses.contains(&own.source());
-            // A client must not start the limit by sending slow requests and leaving.
-            let is_page = own.is_page() && !(own.client.is_some() && own.is_surging());
-            let is_known_to_hang = own.tolerance.late > 0.9;
-            if !is_witness && !is_page || is_known_to_hang {
+            // On a young node, a queue would soon make its victims look like long polls.
+            let is_victim =
+                has_trouble && before.get(&own.source()).is_some_and(|harm| harm.is_late());
+            // A new client must not start the limit by sending slow requests and leaving.
+            let is_page =
+                (own.is_page() || is_victim) && !(own.client.is_some() && own.is_surging());
+            if !is_witness && !is_page || own.hangs() {
                 continue;
             }
             let source = own.source();
@@ -329,13 +390,29 @@ impl Witnesses {
             if own.delay() < 0.25 * own.base.unwrap_or(0.0) {
                 counts.late = (counts.late - counts.lost).max(0.0);
             }
+            let cap = caps.get(source);
+            // A queue would delay all requests, so these are new long polls on the URL of a page.
+            if !has_affinity
+                && cap.is_none()
+                && own.is_surging()
+                && harm.serves_usual_users(own.usual.sent)
+            {
+                counts.late = 0.0;
+                counts.lost = 0.0;
+            }
             harm.record(counts, own.tolerance, seconds);
+            // A flood that has ended sends nothing that could clear its record.
+            if own.all.in_flight == 0.0 && cap.is_some_and(|cap| cap.is_flood() && !cap.is_held()) {
+                harm = Harm::default();
+            }
             self.urls.insert(own.source(), harm);
             if harm.is_delayed() && !caps.contains(source) {
                 self.witnesses.insert(own.source());
             }
             if is_witness && own.all.new.prompt > 0.0 {
                 self.since_prompt = 0.0;
+                let took = own.all.new.typical_time().unwrap_or(0.0);
+                self.since_sent = self.since_sent.min(took + seconds);
             }
             if (is_witness || own.usual.sent < 1.0)
                 && !caps.may_be_costly(source)
@@ -348,28 +425,6 @@ impl Witnesses {
             }
         }
         self.all.record(new, usual.tolerance(), seconds);
-    }
-
-    fn find_rising(&mut self, sources: &Sources, caps: &SourceCaps) {
-        let mut before = std::mem::take(&mut self.rising);
-        // Beside a quick page, it is more likely that long polls have just begun.
-        let is_quick_page = |own: &SourceTraffic| {
-            own.is_page()
-                && own.does_prompt_work()
-                && own.time() < 0.5
-                && own.recent.late_share() < 0.2
-        };
-        if sources.all().any(is_quick_page) {
-            return;
-        }
-        for own in sources
-            .all()
-            .filter(|own| !own.is_page() && own.client.is_none() && !caps.contains(own.source()))
-        {
-            let mut rise = before.remove(&own.source()).unwrap_or_default();
-            rise.record(own.all.new, own.base.unwrap_or(f32::MAX));
-            self.rising.insert(own.source(), rise);
-        }
     }
 
     /// Returns the pages whose lateness shows a queue. One that is held back may be late because it
@@ -385,11 +440,13 @@ impl Witnesses {
         }
         free
     }
+}
 
-    fn look_for_growth(&mut self, sources: &Sources, seconds: f32) {
+impl DelayTrend {
+    fn review(&mut self, verdict: PageVerdict, sources: &Sources, seconds: f32) {
         self.silence += seconds;
         self.responding_for += seconds;
-        if let PageVerdict::Delayed(delay) = self.verdict {
+        if let PageVerdict::Delayed(delay) = verdict {
             let mut times = sources
                 .iter()
                 .filter(|(_, own)| !own.may_be_polls())
@@ -398,12 +455,12 @@ impl Witnesses {
                 self.silence = 0.0;
             }
         }
-        if self.silence > SILENCE || self.verdict == PageVerdict::Prompt {
+        if self.silence > SILENCE || verdict == PageVerdict::Prompt {
             self.responding_for = 0.0;
             self.silence = f32::INFINITY;
         }
         let load = sources.work_in_flight();
-        match self.verdict {
+        match verdict {
             PageVerdict::Prompt => self.level = None,
             PageVerdict::Delayed(delay) if self.responding_for > 0.7 * delay.min(20.0) => {
                 self.level = Some(self.level.unwrap_or(load).min(1.2 * load));
@@ -413,5 +470,12 @@ impl Witnesses {
         self.is_growing = self
             .level
             .is_some_and(|level| load > 1.25 * level + level.sqrt());
+    }
+}
+
+/// Keeps the `candidates` that pass a `test`, unless none does.
+fn prefer(candidates: &mut Vec<&SourceTraffic>, test: impl Fn(&SourceTraffic) -> bool) {
+    if candidates.iter().any(|own| test(own)) {
+        candidates.retain(|own| test(own));
     }
 }

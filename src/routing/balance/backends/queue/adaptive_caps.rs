@@ -35,20 +35,22 @@ impl AdaptiveCaps {
         self.0.get(&key)?.name.clone()
     }
 
-    /// Records which cap a request waits for, if any. That of its client comes first.
+    /// Records which cap a request waits for, if any. That of its client comes first, and is
+    /// still needed while the request waits for that of its URL class.
     pub(super) fn note_waiting(&mut self, claim: &Claim, url: UrlName, loads: &KeyLoads) {
-        let mut keys = [claim.key(), claim.url()].into_iter();
-        let Some(key) = keys.find(|key| self.is_reached(*key, loads)) else {
-            return;
-        };
-        let capped = self.0.entry(key).or_default();
-        capped.has_waited = true;
-        if capped.name.is_none() {
-            capped.name = if key == claim.key() {
-                claim.shown_key()
-            } else {
-                url.shown().map(str::to_owned)
-            };
+        if !self.is_reached(claim.key(), loads) {
+            if !self.is_reached(claim.url(), loads) {
+                return;
+            }
+            self.note_wait(claim.url(), || url.shown().map(str::to_owned));
+        }
+        self.note_wait(claim.key(), || claim.shown_key());
+    }
+
+    fn note_wait(&mut self, key: KeyIndex, name: impl FnOnce() -> Option<String>) {
+        if let Some(capped) = self.0.get_mut(&key) {
+            capped.has_waited = true;
+            capped.name = capped.name.take().or_else(name);
         }
     }
 
@@ -80,5 +82,18 @@ mod tests {
         caps.set(BTreeMap::from([(flood.key(), 1)]));
         let names = [flood.key(), flood.url()].map(|key| caps.name(key));
         assert_eq!(names, [Some("#00000001".to_owned()), None]);
+    }
+
+    /// The cap of a flood ended meanwhile, so that of its URL class released all of its requests.
+    #[test]
+    fn cap_of_a_client_is_needed_while_it_waits_for_its_url() {
+        let flood = Claim::from_hash(1 << 32 | 1, Priority::Normal).with_class(0.into());
+        let mut caps = AdaptiveCaps::default();
+        caps.set(BTreeMap::from([(flood.key(), 1), (flood.url(), 0)]));
+        caps.note_waiting(&flood, UrlName::new(b"/a"), &KeyLoads::default());
+        assert_eq!(
+            caps.take_waits(),
+            BTreeSet::from([flood.key(), flood.url()])
+        );
     }
 }

@@ -1,0 +1,131 @@
+//! Decides when a cap may be raised, and by how much. Times are in seconds.
+
+use super::cap::SourceCap;
+use super::peers::PeerReports;
+use super::requests::late_after;
+use super::sources::{SourceTraffic, Sources};
+use super::witnesses::{WitnessPace, Witnesses};
+
+/// The longest wait for a cut to take effect, or for a witness to confirm a size.
+pub(super) const WAIT_MAX: f32 = 15.0;
+
+/// A cap waits for its own responses before the next raise: for up to this long, or for the second
+/// if the witnesses would show its harm too late.
+const ROUND_MAX: f32 = 3.0;
+const SLOW_ROUND_MAX: f32 = 12.0;
+
+/// Witnesses do so if it takes longer than this to hear from one.
+const SLOW_PACE: f32 = 1.5;
+
+/// The largest raises, as shares of the size, once its own requests or the pages are slower.
+const SATURATED_STEP: f32 = 0.05;
+const SHORT_QUEUE_STEP: f32 = 0.1;
+
+/// What the witnesses permit in one review.
+pub(super) struct CapGrowth<'a> {
+    witnesses: &'a Witnesses,
+    /// `None` if no witness can confirm a size.
+    pace: Option<WitnessPace>,
+    lag: f32,
+    has_short_queue: bool,
+    is_young: bool,
+}
+
+impl<'a> CapGrowth<'a> {
+    pub(super) fn new(
+        sources: &Sources,
+        witnesses: &'a Witnesses,
+        peers: &PeerReports,
+        is_young: bool,
+    ) -> CapGrowth<'a> {
+        let can_respond = !witnesses.traffic(sources).all(SourceTraffic::hangs);
+        let pace = witnesses.pace(sources).filter(|_| can_respond);
+        CapGrowth {
+            witnesses,
+            pace,
+            lag: peers.lag(),
+            has_short_queue: pace.is_some() && witnesses.traffic(sources).all(is_in_short_queue),
+            is_young,
+        }
+    }
+
+    /// Reports whether a witness has been prompt beside the present size of a cap.
+    pub(super) fn is_confirmed(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
+        let pace = self.pace.unwrap_or(WitnessPace::UNKNOWN);
+        let round = (pace.round() + self.lag).max(self.own_round(cap, own));
+        // The late witnesses need time to outweigh those that another backend has served.
+        let needed = if self.is_page(cap, own) {
+            pace.time
+        } else {
+            late_after(pace.time)
+        };
+        let age = cap.age() - self.lag;
+        let has_witness =
+            age > self.witnesses.since_prompt() + needed && age > self.witnesses.since_sent();
+        cap.age() >= round && (has_witness || self.pace.is_none() || cap.age() > WAIT_MAX)
+    }
+
+    /// Returns the largest raise as a share of the size, or `None` if a raise would gain nothing.
+    pub(super) fn step_max(&self, cap: &SourceCap, own: &SourceTraffic) -> Option<f32> {
+        let (time, size) = (cap.request_time(own), cap.size());
+        if cap.is_saturated() {
+            (!cap.is_flood() && own.client.is_none()).then_some(SATURATED_STEP)
+        } else if self.has_short_queue {
+            Some(SHORT_QUEUE_STEP)
+        } else if self.is_usual(cap, own) || !is_work(cap, own) || size >= 8.0 && time >= 10.0 {
+            Some(1.0)
+        } else {
+            // The requests that are too many delay the pages by the step times their own time.
+            let delay_max = if cap.is_flood() && size > 8.0 {
+                1.0
+            } else {
+                2.0
+            };
+            let to_one_slot = (1.0 / size - 1.0).min(1.0);
+            Some((delay_max / time).clamp(0.25, 1.0).max(to_one_slot))
+        }
+    }
+
+    /// Returns how long its requests need to fill the slots of a raise, and show what they do.
+    fn own_round(&self, cap: &SourceCap, own: &SourceTraffic) -> f32 {
+        if self.is_usual(cap, own) {
+            return 0.0;
+        }
+        let is_rare = cap.size() < 4.0 && cap.harmful().is_some();
+        let is_pace_slow = self.pace.unwrap_or(WitnessPace::UNKNOWN).round() > SLOW_PACE;
+        let longest = if is_work(cap, own) && (is_rare || is_pace_slow) {
+            SLOW_ROUND_MAX
+        } else {
+            ROUND_MAX
+        };
+        cap.request_time(own).min(longest)
+    }
+
+    /// Reports whether a source is known to be as quick as usual. Just after a start, a flood may
+    /// have become usual.
+    fn is_page(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
+        let quickest = self.pace.unwrap_or(WitnessPace::UNKNOWN).time;
+        cap.has_floor() && !cap.is_flood() && !(self.is_young && own.time() > 2.0 * quickest)
+    }
+
+    /// Reports whether a cap is only returning to a load that has done no harm before.
+    fn is_usual(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
+        let is_unchanged = !is_work(cap, own) || !self.is_young && !cap.is_costlier(own, 0.0);
+        self.is_page(cap, own) && cap.is_below_floor()
+            || is_unchanged
+                && !cap.is_flood()
+                && cap.harmful().is_none()
+                && cap.size() < 2.0 * own.usual_load(0.0)
+    }
+}
+
+/// Reports whether nothing suggests that the requests of a source are long polls.
+fn is_work(cap: &SourceCap, own: &SourceTraffic) -> bool {
+    cap.is_flood() || !own.may_be_polls() || cap.is_costlier(own, 0.0)
+}
+
+/// Reports whether a witness has become slower, although it is not late yet.
+fn is_in_short_queue(own: &SourceTraffic) -> bool {
+    let times = own.recent.typical_time().zip(own.base);
+    times.is_some_and(|(time, base)| time > 1.5 * base + 0.05)
+}
