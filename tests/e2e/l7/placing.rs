@@ -8,8 +8,9 @@ const KINDS: [&str; 3] = ["maglev", "rendezvous", "ring_hash"];
 
 fn start(upstreams: &[Upstream], policy: &str, hash_on: &str) -> Proxy {
     let mut settings = Settings::http_to(&[]).workers("2");
-    for upstream in upstreams {
-        settings = settings.member(upstream, "");
+    // With random ports as their ids, a backend would now and then get none of the keys.
+    for (number, upstream) in upstreams.iter().enumerate() {
+        settings = settings.member(upstream, &format!("id = \"b{number}\""));
     }
     let settings = settings.group_with("policy", &format!("{policy:?}"));
     settings.group_with("hash_on", hash_on).start()

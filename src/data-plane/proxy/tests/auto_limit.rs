@@ -126,6 +126,22 @@ fn only_the_late_url_waits_and_only_until_the_key_is_removed() {
     assert_eq!(waiting(&world), 0);
 }
 
+/// The copies joined the backlog, so the outage lasted more than twice as long.
+#[test]
+fn timeout_is_not_retried_during_a_drain() {
+    for (key, attempts) in [("", 2), ("requests_max = 'auto'", 1)] {
+        let mut world = slow_site("", &format!("retry.per_try_timeout = '4s'\n{key}"));
+        let _client = begin(&mut world, "/slow?hang");
+        for number in 0..140 {
+            fall_behind(&mut world, number);
+        }
+        world.run_for(millis(1000));
+        let seen = world.seen_by(1);
+        let copies = seen.iter().filter(|line| *line == "GET /slow?hang");
+        assert_eq!(copies.count(), attempts, "{key}");
+    }
+}
+
 #[test]
 fn waiting_requests_are_sent_when_the_queue_is_refuted() {
     let mut world = behind("", "requests_max = 'auto'");

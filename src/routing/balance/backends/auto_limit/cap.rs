@@ -1,9 +1,11 @@
 //! The most requests that a source may have in flight on all nodes. Times are in seconds.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use super::saturation::CapSaturation;
-use super::sources::SourceTraffic;
+use super::sources::{RECENT, SourceTraffic};
 
 /// The smallest cap outside a drain. One below one leaves pauses between the requests.
 const CAP_MIN: f32 = 0.1;
@@ -18,6 +20,10 @@ const SUSPECT_IDLE_MAX: f32 = 45.0;
 /// A pause makes up for at most this much time of a request.
 const DEBT_MAX: f32 = 12.0;
 
+/// Regular requests are taken for work unless they take this long, and for a page in this range.
+const WORK_TIME_MAX: f32 = 6.0;
+const PAGE_TIMES: Range<f32> = 0.01..3.0;
+
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SourceCap {
     size: f32,
@@ -27,6 +33,12 @@ pub(super) struct SourceCap {
     harmful: Option<f32>,
     /// True if it needs far more of the backends than usual.
     is_flood: bool,
+    /// What its [demand](super::demand) says about that on a young node. It takes precedence.
+    #[serde(default)]
+    is_flood_by_demand: Option<bool>,
+    /// Its requests a second before it was held back.
+    #[serde(default)]
+    rate: f32,
     /// The time since one of its requests has waited on any node, and on this one.
     idle: f32,
     idle_here: f32,
@@ -54,11 +66,29 @@ impl SourceCap {
     }
 
     pub(super) fn is_flood(&self) -> bool {
-        self.is_flood
+        self.is_flood_by_demand.unwrap_or(self.is_flood)
     }
 
-    pub(super) fn set_flood(&mut self, is_flood: bool) {
-        self.is_flood = is_flood;
+    pub(super) fn mark_flood(&mut self) {
+        self.is_flood = true;
+    }
+
+    pub(super) fn clear_flood(&mut self) {
+        self.is_flood = false;
+        self.is_flood_by_demand = None;
+    }
+
+    /// Keeps what its demand has last said, but lets later evidence change that.
+    pub(super) fn adopt_demand(&mut self) {
+        self.is_flood = self.is_flood();
+        self.is_flood_by_demand = None;
+    }
+
+    pub(super) fn set_flood_by_demand(&mut self, is_flood: Option<bool>) {
+        self.is_flood_by_demand = is_flood;
+        if is_flood == Some(true) {
+            self.floor = 0.0;
+        }
     }
 
     /// Returns its requests in flight when it last did harm.
@@ -109,7 +139,7 @@ impl SourceCap {
 
     /// A client that `is_heavy` is a suspect, because it may need just as much as there is.
     pub(super) fn is_over(&self, is_heavy: bool) -> bool {
-        let is_suspect = is_heavy || self.is_flood || self.harmful.is_some();
+        let is_suspect = is_heavy || self.is_flood() || self.harmful.is_some();
         self.idle.min(self.age)
             > if is_suspect {
                 SUSPECT_IDLE_MAX
@@ -137,6 +167,34 @@ impl SourceCap {
         self.saturation.is_current()
     }
 
+    /// Returns their time without a queue, if they have since responded like work.
+    pub(super) fn work_time(&self) -> Option<f32> {
+        let time = self.saturation.regular_time(1.0);
+        time.filter(|time| *time < WORK_TIME_MAX)
+    }
+
+    /// Reports whether they take seconds of work, and are not known to be a page.
+    pub(super) fn is_slow_work(&self) -> bool {
+        !self.has_floor() && self.work_time().is_some_and(|time| time >= 2.0)
+    }
+
+    /// Returns their time without a queue, if they have since responded like a page.
+    pub(super) fn page_time(&self) -> Option<f32> {
+        let time = self.saturation.regular_time(3.0);
+        time.filter(|time| PAGE_TIMES.contains(time))
+    }
+
+    /// Returns how many workers all of its requests would keep busy.
+    pub(super) fn demand(&self) -> Option<f32> {
+        Some(self.rate * self.work_time()?)
+    }
+
+    /// Reports whether it would need only a small part of a worker. It was a victim of the queue.
+    pub(super) fn is_small_user(&self) -> bool {
+        self.page_time()
+            .is_some_and(|time| self.rate * time < 0.5 && time < 1.0)
+    }
+
     /// Reports whether more slots have made them slower.
     pub(super) fn is_saturated(&self) -> bool {
         self.useful_share().is_some()
@@ -144,6 +202,11 @@ impl SourceCap {
 
     /// Lets these `seconds` pass. `page_time` is how long the witnesses take, if that is known.
     pub(super) fn advance(&mut self, own: &SourceTraffic, page_time: Option<f32>, seconds: f32) {
+        // The policy may steer the pages around the queue of a suspect, so they cannot clear it.
+        let page_time = page_time.filter(|_| !self.is_flood() && self.harmful.is_none());
+        if self.rate == 0.0 {
+            self.rate = (own.recent.sent / RECENT).max(own.usual.sent);
+        }
         self.saturation
             .record(own.all, self.size, page_time, seconds);
         self.idle += seconds;
@@ -182,11 +245,17 @@ impl SourceCap {
         self.size = self.size.max(size);
     }
 
+    /// Raises it to one slot, because the pages are late anyway. A flood gets only a quarter, since
+    /// one of its requests can take half of a small backend.
+    pub(super) fn reopen(&mut self) {
+        self.resize(self.size.max(if self.is_flood() { 0.25 } else { 1.0 }));
+    }
+
     /// Sets its first size after a drain, which is at most half of what has done harm.
     pub(super) fn open(&mut self, size: f32, least: f32) {
         let half = self.harmful.map_or(f32::MAX, |harmful| harmful / 2.0);
         self.resize(size.min(half.max(least)).max(CAP_MIN));
-        if !self.is_flood {
+        if !self.is_flood() {
             self.credit = 0.0;
         }
     }
@@ -208,11 +277,16 @@ impl SourceCap {
         let distance = self
             .harmful
             .map_or(f32::MAX, |harmful| (self.size / harmful - 1.0).abs());
-        let step_min = if self.is_flood { 0.05 } else { 0.15 };
+        let step_min = if self.is_flood() || self.is_slow_work() {
+            0.05
+        } else {
+            0.15
+        };
         self.resize(self.size.max(CAP_MIN) * (1.0 + distance.max(step_min).min(step_max)));
     }
 
     fn useful_share(&self) -> Option<f32> {
-        self.saturation.useful_share().filter(|_| self.size > 1.0)
+        let is_telling = self.size > 1.0 && (self.is_flood() || !self.saturation.is_irregular());
+        self.saturation.useful_share().filter(|_| is_telling)
     }
 }

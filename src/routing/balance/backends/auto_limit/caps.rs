@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cap::SourceCap;
+use super::demand;
 use super::growth::{CapGrowth, WAIT_MAX};
 use super::peers::PeerReports;
 use super::requests::late_after;
@@ -20,9 +21,8 @@ const CUTS: [f32; 5] = [0.7, 0.5, 0.2, 0.2, 0.0];
 /// So many cuts of a series hit only floods, if there are any.
 const FLOOD_CUTS: usize = 3;
 
-/// After a slowdown, long polls wait for their backlog to end, but within these times.
-const DEFERRAL_MIN: f32 = 4.0;
-const DEFERRAL_MAX: f32 = 20.0;
+/// A flood starts with at most this many slots, so that its time without a queue can be measured.
+const FLOOD_START: f32 = 2.0;
 
 /// Requests that usually take less cannot be long polls, so their usual load has done no harm.
 const QUICK: f32 = 0.5;
@@ -37,9 +37,6 @@ pub(super) struct SourceCaps {
     settled_for: Option<f32>,
     /// The witnesses whose prompt probes have ended the last drain.
     proven: BTreeSet<LoadSource>,
-    /// The sizes that long polls will get after a slowdown, and the time since that.
-    deferred: BTreeMap<LoadSource, f32>,
-    deferred_for: f32,
 }
 
 struct Suspect {
@@ -105,7 +102,6 @@ impl SourceCaps {
             }
         }
         self.since_cut += seconds;
-        self.deferred_for += seconds;
         let has_backlog = self.iter().any(|(source, cap)| {
             let own = sources.get(source);
             // Long polls would take a minute to end.
@@ -119,8 +115,6 @@ impl SourceCaps {
 
     /// Sets the cap of a source during a drain. `is_flood` counts only for a new one.
     pub(super) fn hold(&mut self, source: LoadSource, size: f32, is_flood: bool) {
-        self.proven.clear();
-        self.deferred.clear();
         self.insert(source, SourceCap::new(size, is_flood));
         if let Some(cap) = self.caps.get_mut(&source) {
             cap.resize(size);
@@ -153,28 +147,26 @@ impl SourceCaps {
         }
     }
 
-    /// Makes room for the usual requests of each source, in a slowdown by this `delay`. Long polls
-    /// follow later, because the drain has not waited for them, and they may have turned into work.
+    /// Makes room for the usual requests of each source, in a slowdown by this `delay`. Those that
+    /// may have caused it after all must grow step by step.
     pub(super) fn release(&mut self, sources: &Sources, witnesses: &Witnesses, delay: f32) {
         self.cuts = 0;
-        self.deferred_for = 0.0;
+        self.proven.clear();
+        let witness_count = witnesses.traffic(sources).count();
         for (source, cap) in &mut self.caps {
             let own = sources.get(*source);
-            let needed = 3.0 * own.usual_load(delay) + 1.0;
             cap.clear_blame();
-            let is_known = own.has_settled()
-                || witnesses.contains(*source) && witnesses.traffic(sources).count() == 1;
-            if is_known && !own.may_be_polls() || own.is_quick_page() {
-                cap.resize(cap.size().max(needed));
+            let is_known = own.has_settled() || witnesses.contains(*source) && witness_count == 1;
+            let is_doubtful = own.client.is_some() || own.is_irregular() && !own.is_quick_page();
+            let needed = |delay| 3.0 * own.usual_load(delay) + 1.0;
+            if (!is_known || own.may_be_polls()) && !own.is_quick_page() {
+                cap.reopen();
+            } else if cap.is_flood() || is_doubtful && witness_count > 1 {
+                cap.resize(cap.size().max(needed(0.0).min(FLOOD_START)));
             } else {
-                cap.resize(cap.size().max(1.0));
-                self.deferred.insert(*source, needed);
+                cap.resize(cap.size().max(needed(delay)));
             }
         }
-    }
-
-    pub(super) fn has_deferred(&self) -> bool {
-        !self.deferred.is_empty()
     }
 
     /// Lets all caps grow quickly again, because cutting them has not helped.
@@ -184,7 +176,7 @@ impl SourceCaps {
             if !cap.is_flood() {
                 cap.clear_blame();
             }
-            cap.resize(cap.size().max(1.0));
+            cap.reopen();
         }
     }
 
@@ -192,16 +184,21 @@ impl SourceCaps {
     pub(super) fn suspect(&mut self, source: LoadSource, size: f32) {
         if let Some(cap) = self.caps.get_mut(&source) {
             cap.resize(if cap.is_flood() { 1.0 } else { size.max(1.0) });
-            cap.set_flood(true);
+            cap.mark_flood();
         }
     }
 
     /// Ends the caps that are not needed, and gives one to a further flood.
-    pub(super) fn update(&mut self, sources: &Sources, witnesses: &Witnesses, peers: &PeerReports) {
-        self.caps
-            .retain(|source, cap| !cap.is_over(source.client().is_some() && cap.size() > 2.0));
+    pub(super) fn update(&mut self, sources: &Sources, peers: &PeerReports) {
+        // Long polls that have turned into work may do harm without reaching their cap.
+        let is_cutting = self.cuts > 0 && self.since_cut < WAIT_MAX;
+        self.caps.retain(|source, cap| {
+            let (own, is_client) = (sources.get(*source), source.client().is_some());
+            let is_suspect = is_cutting && own.may_be_polls() && own.load() > 2.0;
+            let is_over = cap.is_over(is_client && cap.size() > 2.0) && !is_suspect;
+            !(is_over || is_client && cap.is_small_user())
+        });
         self.proven.retain(|source| self.caps.contains_key(source));
-        self.release_deferred(sources, witnesses);
         // Each node decides by itself, so their caps would drift apart.
         if self.since_cut > 3.0 * peers.lag() {
             for (source, cap) in &mut self.caps {
@@ -214,6 +211,17 @@ impl SourceCaps {
                     self.insert(source, SourceCap::new(own.all.in_flight, true));
                 }
             }
+        }
+    }
+
+    /// Lets the [`demand`] of the sources decide which is the flood, while the node `is_young`.
+    pub(super) fn judge_demand(&mut self, sources: &Sources, is_young: bool) {
+        if !is_young {
+            return self.caps.values_mut().for_each(SourceCap::adopt_demand);
+        }
+        let verdicts = demand::find_flood(sources, self);
+        for (source, cap) in &mut self.caps {
+            cap.set_flood_by_demand(verdicts.get(source).copied());
         }
     }
 
@@ -232,6 +240,7 @@ impl SourceCaps {
         for own in witnesses.traffic(sources) {
             if let Some(cap) = self.caps.get_mut(&own.source())
                 && !cap.has_floor()
+                && !(is_young && cap.is_flood())
                 && (!own.may_be_polls() || own.is_quick_page())
                 && (own.recent.prompt > 0.5 && own.recent.late_share() < 0.4
                     || self.proven.contains(&own.source()))
@@ -248,7 +257,8 @@ impl SourceCaps {
                         .base
                         .zip(quickest)
                         .is_some_and(|(base, quickest)| base > 2.0 * quickest);
-                    let is_doubtful = is_young || is_slow || own.client.is_some();
+                    let is_doubtful =
+                        is_young || is_slow || own.is_irregular() || own.client.is_some();
                     cap.set_floor(if is_doubtful { 1.0 } else { floor });
                 }
             }
@@ -261,15 +271,6 @@ impl SourceCaps {
         self.cuts > 0 && self.settled_for.is_none_or(|time| time < needed)
     }
 
-    /// Reports whether a flood has been cut to a small part of what did harm.
-    pub(super) fn has_stopped_flood(&self) -> bool {
-        let mut floods = self.caps.values().filter(|cap| cap.is_flood());
-        floods.any(|cap| {
-            cap.harmful()
-                .is_some_and(|harmful| cap.size() < harmful / 4.0)
-        })
-    }
-
     /// Raises each cap that is reached, once a witness has been prompt beside its present size.
     pub(super) fn grow(
         &mut self,
@@ -279,7 +280,8 @@ impl SourceCaps {
         is_young: bool,
     ) {
         let growth = CapGrowth::new(sources, witnesses, peers, is_young);
-        let has_waiting_page = witnesses.traffic(sources).any(|own| {
+        let mut pages = witnesses.traffic(sources).filter(|own| own.is_page());
+        let has_waiting_page = pages.any(|own| {
             let needed = 1.5 * own.usual_load(0.0) + 1.0;
             let cap = self.get(own.source());
             cap.is_some_and(|cap| !cap.is_flood() && cap.is_reached() && cap.size() < needed)
@@ -287,7 +289,7 @@ impl SourceCaps {
         let is_calm = witnesses.prompt_for() > RECENT && self.since_cut > 2.0 * RECENT;
         for (source, cap) in &mut self.caps {
             let own = sources.get(*source);
-            if !growth.is_confirmed(cap, &own) || self.deferred.contains_key(source) {
+            if !growth.is_confirmed(cap, &own) {
                 continue;
             }
             self.cuts = 0;
@@ -305,7 +307,9 @@ impl SourceCaps {
                 && cap.size() < 2.0 * own.load() + 1.0 + spare
                 && let Some(step_max) = growth.step_max(cap, &own)
             {
-                cap.set_flood(cap.is_flood() || is_calm && is_slower(&own));
+                if is_calm && is_slower(&own) {
+                    cap.mark_flood();
+                }
                 cap.grow(step_max);
             } else if is_calm
                 && !cap.is_held()
@@ -313,7 +317,7 @@ impl SourceCaps {
                 && !own.is_surging()
                 && !is_slower(&own)
             {
-                cap.set_flood(false);
+                cap.clear_flood();
             }
         }
     }
@@ -347,15 +351,21 @@ impl SourceCaps {
             is_flood,
         } in suspects
         {
-            // A flood that had no cap has built up a backlog.
-            let share = match self.get(source).map(SourceCap::harmful) {
+            // A source that had no cap has built up a backlog.
+            let cap = self.get(source);
+            let mut share = match cap.map(SourceCap::harmful) {
                 None => 0.1,
                 Some(None) => share.min(0.5),
                 Some(Some(_)) => share,
             };
+            if is_flood && cap.is_none_or(|cap| cap.harmful().is_none() && !cap.has_responses()) {
+                share = share.min(FLOOD_START / load);
+            }
             self.insert(source, SourceCap::new(load, is_flood));
             if let Some(cap) = self.caps.get_mut(&source) {
-                cap.set_flood(cap.is_flood() || is_flood);
+                if is_flood && !cap.is_flood() {
+                    cap.mark_flood();
+                }
                 cap.cut(load, share, self.cuts == 0);
             }
         }
@@ -363,35 +373,6 @@ impl SourceCaps {
         self.since_cut = 0.0;
         self.settled_for = None;
         true
-    }
-
-    /// Releases the long polls whose backlog has ended. If the pages have recovered meanwhile, the
-    /// polls may have been the cause, so their caps must grow step by step.
-    fn release_deferred(&mut self, sources: &Sources, witnesses: &Witnesses) {
-        if witnesses.traffic(sources).all(SourceTraffic::has_recovered) {
-            self.deferred.clear();
-        }
-        self.deferred.retain(|source, size| {
-            let own = sources.get(*source);
-            let Some(cap) = self
-                .caps
-                .get_mut(source)
-                .filter(|cap| cap.harmful().is_none())
-            else {
-                return false;
-            };
-            let has_backlog = own.all.backlog >= 0.2 * own.usual_load(0.0);
-            let is_due = self.deferred_for
-                > if has_backlog {
-                    DEFERRAL_MAX
-                } else {
-                    DEFERRAL_MIN
-                };
-            if is_due {
-                cap.resize(*size);
-            }
-            !is_due
-        });
     }
 
     /// Returns the floods, or else the largest sources that are held back.
@@ -417,8 +398,13 @@ impl SourceCaps {
                 || (cap.is_none() || source.client().is_some()) && sources.stands_out(source);
             // Smaller sources must not be cut for the sake of one that fills the queue itself.
             let is_dominant = held.len() > 1 && load > 0.66 * held_load;
-            let is_suspect =
-                is_flood || is_held && (is_dominant || !witnesses.is_late_alone(source));
+            // The cap of long polls may have grown beyond all that they send as work.
+            let may_be_work = own.may_be_polls()
+                && cap.is_some_and(|cap| {
+                    cap.is_slow_work() || !cap.has_floor() && self.cuts > 0 && load > 2.0
+                });
+            let is_suspect = is_flood
+                || (is_held || may_be_work) && (is_dominant || !witnesses.is_late_alone(source));
             let can_shrink = cap.is_none_or(SourceCap::is_above_floor)
                 || !keeps_floors && own.usual.mean_time() > QUICK / 2.0;
             let is_in_queue = load > 0.6 && own.time() > delay / 3.0;

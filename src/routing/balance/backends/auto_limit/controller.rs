@@ -14,7 +14,7 @@ use weir_state::LimitPhase;
 use super::requests::FlowId;
 use super::state::{GroupTraits, HandedLimit, KnownClass, LimitState};
 use super::{LimitStatus, has_affinity};
-use crate::backends::judgement::{CLASSES, ClassSet, UrlClass};
+use crate::backends::judgement::{CLASSES, ClassSet, GroupHistory, UrlClass};
 use crate::backends::queue::WaitQueue;
 use crate::backends::queue::claim::{Claim, KeyIndex};
 use crate::table::Group;
@@ -37,8 +37,8 @@ pub struct LimitController {
     weighed_micros: AtomicU64,
     state: Mutex<LimitState>,
     logged: Mutex<LoggedLimit>,
-    /// The name of the group at its first request, for the log.
-    name: OnceLock<Arc<str>>,
+    /// The name of the group at its first request, for the log, and its URL classes.
+    group: OnceLock<(Arc<str>, GroupHistory)>,
 }
 
 /// What the log says so far.
@@ -66,7 +66,7 @@ impl LimitController {
             weighed_micros: AtomicU64::new(0),
             state: Mutex::default(),
             logged: Mutex::default(),
-            name: OnceLock::new(),
+            group: OnceLock::new(),
         }
     }
 
@@ -140,7 +140,8 @@ impl LimitController {
         now_micros: u64,
     ) -> Option<LimitSample> {
         let class = claim.url().class()?;
-        self.name.get_or_init(|| Arc::clone(group.shared_name()));
+        self.group
+            .get_or_init(|| (Arc::clone(group.shared_name()), group.history().clone()));
         // After a burst, the next sample could otherwise take minutes.
         if self.weighed_micros.load(Relaxed).abs_diff(now_micros) > WEIGHT_MICROS_MAX {
             self.change(now_micros, |_| ());
@@ -183,7 +184,11 @@ impl LimitController {
     fn change<R>(&self, now_micros: u64, change: impl FnOnce(&mut LimitState) -> R) -> R {
         let mut state = self.state.lock();
         if state.advance(now_micros as f64 / 1e6) {
-            state.review(&self.queue.take_adaptive_waits());
+            let waiting = self.queue.take_adaptive_waits();
+            if let Some((_, history)) = self.group.get() {
+                state.identify(&waiting, |class| history.url_id(class));
+            }
+            state.review(&waiting);
             self.publish_caps(&state);
             self.weighed_micros.store(now_micros, Relaxed);
             let rates = state.rates();
@@ -198,7 +203,7 @@ impl LimitController {
     fn publish_caps(&self, state: &LimitState) {
         let slots = state.slots(|key| self.queue.in_flight(key));
         self.queue.set_adaptive_caps(slots);
-        if let Some(group) = self.name.get() {
+        if let Some((group, _)) = self.group.get() {
             self.log_changes(group, state);
         }
     }

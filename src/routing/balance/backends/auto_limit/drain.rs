@@ -24,7 +24,7 @@ const IDLE_MAX: f32 = 5.0;
 /// The backlog counts as gone at this share, because a few requests may hang.
 const BACKLOG_LEFT: f32 = 0.1;
 
-/// Less may be left of a flood, because a tenth of it can still fill the backends.
+/// Less may be left of a flood or of slow requests, because a tenth can still fill the backends.
 const FLOOD_LEFT: f32 = 0.02;
 
 #[derive(Default)]
@@ -90,14 +90,14 @@ impl BacklogDrain {
         }
     }
 
-    /// Returns the least delay that a slowdown must have. Probes that hang show none, but the
-    /// backlog has taken about as long.
-    pub(super) fn least_slowdown(&self) -> f32 {
-        let measured = self
-            .probes
-            .least_delay
-            .map_or(f32::MAX, |delay| 2.0 * delay);
-        measured.min(0.7 * self.backlog_time())
+    /// Returns the delay of a slowdown, given that of the `recent` responses, which include the
+    /// backlog. Probes that hang show none, but the backlog has taken about as long.
+    pub(super) fn slowdown(&self, recent: f32) -> f32 {
+        let least = 0.7 * self.backlog_time();
+        match self.probes.least_delay {
+            Some(probes) => recent.max(least.min(2.0 * probes)).min(3.0 * probes + 0.5),
+            None => recent.max(least),
+        }
     }
 
     /// Returns the witnesses whose last probes were prompt, so that they cannot have turned costly.
@@ -143,8 +143,11 @@ impl BacklogDrain {
             .clone()
             .map(|own| own.all.in_flight - own.all.backlog)
             .sum();
-        let has_response =
-            new.responses > 0.0 || work.iter().any(|own| own.all.new.responses > 0.0);
+        // Prompt responses to others say nothing about the backlog.
+        let has_response = new.responses > 0.0
+            || work
+                .iter()
+                .any(|own| own.all.new.responses > own.all.new.prompt);
         self.age += seconds;
         self.silence = if has_response {
             0.0
@@ -227,7 +230,9 @@ impl BacklogDrain {
             return Some(Conclusion::QueueAndSlowdown(delay));
         }
         // If other work is being done, the witnesses hang by themselves.
-        let is_alive = sources.all().any(SourceTraffic::does_prompt_work);
+        let is_alive = sources
+            .all()
+            .any(|own| own.does_prompt_work() && !own.may_be_polls());
         let hangs = self.silence > SILENCE_MAX && (self.backlog.left < 0.5 || is_alive);
         (is_over || hangs || self.age > DRAIN_MAX).then_some(Conclusion::Slowdown)
     }
@@ -239,20 +244,15 @@ impl BacklogDrain {
         witnesses: impl Iterator<Item = &'a SourceTraffic> + Clone,
     ) -> f32 {
         // Some of its probes may be long polls, or hang. They may also have turned into work.
-        let first = match (
-            own.is_often_late(),
-            witnesses.clone().all(SourceTraffic::is_often_late),
-        ) {
-            (false, _) => 1.0,
-            (true, true) => 3.0,
-            (true, false) => return 1.0,
-        };
+        if own.is_often_late() && !witnesses.clone().all(SourceTraffic::is_often_late) {
+            return 1.0;
+        }
+        let first = if own.is_often_late() { 3.0 } else { 1.0 };
         let replaced = (self.silence / SILENCE_MAX).floor();
-        // The earlier ones have waited behind the backlog.
-        let clean = match (self.backlog.gone_at, witnesses.count()) {
-            (None, _) => 0.0,
-            (Some(_), 1) => 2.0,
-            (Some(_), _) => 1.0,
+        // The earlier ones have waited behind the backlog. More would fill a small backend.
+        let clean = match self.backlog.gone_at {
+            Some(_) => 3usize.saturating_sub(witnesses.count()) as f32,
+            None => 0.0,
         };
         first + replaced + clean
     }
@@ -294,7 +294,12 @@ impl DrainBacklog {
             let has_polls = own.is_often_late() && own.usual.mean_time() > 1.0;
             let is_flood =
                 !own.is_page() && (own.is_surging() || self.piling.contains(&own.source()));
-            let left = if is_flood { FLOOD_LEFT } else { BACKLOG_LEFT };
+            let is_slow = work.len() > 1 && !own.is_irregular() && own.time() > 10.0;
+            let left = if is_flood || is_slow {
+                FLOOD_LEFT
+            } else {
+                BACKLOG_LEFT
+            };
             has_ended &= has_polls || own.all.backlog <= left * *largest;
         }
         has_ended

@@ -54,7 +54,7 @@ impl<'a> CapGrowth<'a> {
         let pace = self.pace.unwrap_or(WitnessPace::UNKNOWN);
         let round = (pace.round() + self.lag).max(self.own_round(cap, own));
         // The late witnesses need time to outweigh those that another backend has served.
-        let needed = if self.is_page(cap, own) {
+        let needed = if is_page(cap) {
             pace.time
         } else {
             late_after(pace.time)
@@ -76,11 +76,15 @@ impl<'a> CapGrowth<'a> {
             Some(1.0)
         } else {
             // The requests that are too many delay the pages by the step times their own time.
-            let delay_max = if cap.is_flood() && size > 8.0 {
+            let delay_max: f32 = if cap.is_flood() && size > 8.0 {
                 1.0
             } else {
                 2.0
             };
+            // Slow pages bear more, but a flood must not set that measure itself.
+            let is_own_witness = cap.is_flood() && self.witnesses.contains(own.source());
+            let pace = self.pace.filter(|_| !is_own_witness);
+            let delay_max = delay_max.max(pace.map_or(0.0, |pace| pace.time));
             let to_one_slot = (1.0 / size - 1.0).min(1.0);
             Some((delay_max / time).clamp(0.25, 1.0).max(to_one_slot))
         }
@@ -101,17 +105,10 @@ impl<'a> CapGrowth<'a> {
         cap.request_time(own).min(longest)
     }
 
-    /// Reports whether a source is known to be as quick as usual. Just after a start, a flood may
-    /// have become usual.
-    fn is_page(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
-        let quickest = self.pace.unwrap_or(WitnessPace::UNKNOWN).time;
-        cap.has_floor() && !cap.is_flood() && !(self.is_young && own.time() > 2.0 * quickest)
-    }
-
     /// Reports whether a cap is only returning to a load that has done no harm before.
     fn is_usual(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
         let is_unchanged = !is_work(cap, own) || !self.is_young && !cap.is_costlier(own, 0.0);
-        self.is_page(cap, own) && cap.is_below_floor()
+        is_page(cap) && cap.is_below_floor()
             || is_unchanged
                 && !cap.is_flood()
                 && cap.harmful().is_none()
@@ -119,9 +116,14 @@ impl<'a> CapGrowth<'a> {
     }
 }
 
+/// Reports whether a source is known to be as quick as usual.
+fn is_page(cap: &SourceCap) -> bool {
+    cap.has_floor() && !cap.is_flood()
+}
+
 /// Reports whether nothing suggests that the requests of a source are long polls.
 fn is_work(cap: &SourceCap, own: &SourceTraffic) -> bool {
-    cap.is_flood() || !own.may_be_polls() || cap.is_costlier(own, 0.0)
+    cap.is_flood() || cap.work_time().is_some() || !own.may_be_polls() || cap.is_costlier(own, 0.0)
 }
 
 /// Reports whether a witness has become slower, although it is not late yet.

@@ -10,6 +10,7 @@ mod cap;
 mod caps;
 mod controller;
 mod counts;
+mod demand;
 mod detector;
 mod drain;
 mod growth;
@@ -105,6 +106,11 @@ impl AutoLimit {
         if let Some(controller) = self.controller.get() {
             controller.turn_off();
         }
+    }
+
+    pub(super) fn is_draining(&self, now_micros: u64) -> bool {
+        let status = self.status(now_micros);
+        status.is_some_and(|status| status.phase == LimitPhase::Draining)
     }
 
     #[inline]

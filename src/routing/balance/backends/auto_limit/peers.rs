@@ -62,6 +62,7 @@ impl PeerReports {
                     new: RequestCounts::from_report(std::mem::take(&mut flow.new)),
                     in_flight: flow.in_flight as f32 / REPORT_SCALE,
                     backlog: flow.backlog as f32 / REPORT_SCALE,
+                    uploads: 0.0,
                 });
             *sums.usual.entry(flow_id(flow)).or_default() += RequestCounts::from_report(flow.usual);
         }

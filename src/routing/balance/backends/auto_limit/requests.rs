@@ -8,6 +8,9 @@ use crate::backends::judgement::LATE_MIN;
 /// Each of them keeps a connection to its backend.
 const ABANDONED_MAX: usize = 1024;
 
+/// An upload that takes longer does not use up the cap of a page.
+const SLOW_UPLOAD: f64 = 0.5;
+
 /// The number by which all nodes and processes know a URL class.
 pub(super) type UrlId = u32;
 
@@ -29,6 +32,8 @@ pub(super) struct FlowSample {
     pub(super) in_flight: f32,
     /// Those of them that were sent before the current drain.
     pub(super) backlog: f32,
+    /// The slow uploads among the others; only known for this node.
+    pub(super) uploads: f32,
 }
 
 #[derive(Default)]
@@ -48,6 +53,7 @@ struct SentRequest {
     weight: f32,
     /// The time that its URL class takes without a queue, if that is known.
     base: Option<f32>,
+    sent: f64,
     /// Since when the client has been waiting; `None` during an upload.
     awaited: Option<f64>,
     /// Until when its time has been counted.
@@ -69,6 +75,7 @@ impl FlowSample {
         self.new += other.new;
         self.in_flight += other.in_flight;
         self.backlog += other.backlog;
+        self.uploads += other.uploads;
     }
 }
 
@@ -81,6 +88,7 @@ impl SentRequests {
             flow,
             weight,
             base,
+            sent: now,
             awaited: Some(now),
             counted: now,
             is_late: false,
@@ -158,6 +166,8 @@ impl SentRequests {
             flow.in_flight += request.weight;
             if number <= self.backlog_end {
                 flow.backlog += request.weight;
+            } else if request.is_slow_upload(now) {
+                flow.uploads += request.weight;
             } else if !request.is_late
                 && request
                     .base
@@ -173,6 +183,10 @@ impl SentRequests {
 impl SentRequest {
     fn waited(&self, now: f64) -> f32 {
         self.awaited.map_or(0.0, |since| (now - since) as f32)
+    }
+
+    fn is_slow_upload(&self, now: f64) -> bool {
+        self.awaited.is_none() && now > self.sent + SLOW_UPLOAD
     }
 
     fn count_time(&mut self, counts: &mut RequestCounts, now: f64) {

@@ -22,6 +22,11 @@ const LATEST_RESPONSES: f32 = 3.0;
 /// Requests that take longer by this factor wait in a queue.
 const SLOWER: f32 = 1.5;
 
+/// Times are irregular if their logarithms vary by more than this, as a mean square. It is taken
+/// over about this many responses.
+const JITTER_MAX: f32 = 0.5;
+const JITTER_RESPONSES: f32 = 12.0;
+
 /// The typical times of a source since its backlog has gone. Unlike its recent counts, they do not
 /// fade while it pauses.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -30,6 +35,8 @@ pub(super) struct CapSaturation {
     responses: f32,
     unloaded: f32,
     latest: f32,
+    #[serde(default)]
+    jitter: f32,
 }
 
 impl CapSaturation {
@@ -42,7 +49,9 @@ impl CapSaturation {
         page_time: Option<f32>,
         seconds: f32,
     ) {
-        let has_backlog = requests.backlog > 0.0;
+        // A first cut without a drain leaves a backlog too.
+        let is_over_cap = !self.is_current() && requests.in_flight > 2.0 * size + 2.0;
+        let has_backlog = requests.backlog > 0.0 || is_over_cap;
         if self.had_backlog || has_backlog {
             let time = requests.new.typical_time().unwrap_or(self.latest);
             *self = CapSaturation {
@@ -50,6 +59,7 @@ impl CapSaturation {
                 responses: 0.0,
                 unloaded: time,
                 latest: time,
+                jitter: 0.0,
             };
             return;
         }
@@ -76,7 +86,17 @@ impl CapSaturation {
         self.responses > 0.5
     }
 
-    /// Returns the share of that time that they need without a queue, if they wait in one.
+    /// Reports whether their times vary as those of long polls do. A queue would even them out.
+    pub(super) fn is_irregular(self) -> bool {
+        self.jitter > JITTER_MAX
+    }
+
+    /// Returns their time without a queue, if it is regular and known from this many `responses`.
+    pub(super) fn regular_time(self, responses: f32) -> Option<f32> {
+        (self.responses >= responses && !self.is_irregular()).then_some(self.unloaded)
+    }
+
+    /// Returns the share of their time that they need without a queue, if they wait in one.
     pub(super) fn useful_share(self) -> Option<f32> {
         (self.latest > SLOWER * self.unloaded + 0.05).then(|| self.unloaded / self.latest)
     }
@@ -85,6 +105,11 @@ impl CapSaturation {
         let Some(time) = new.typical_time() else {
             return;
         };
+        if self.is_current() {
+            let square = (time / self.latest).ln().powi(2) + new.spread();
+            let weight = new.responses / self.responses.min(JITTER_RESPONSES);
+            self.jitter += (square - self.jitter) * weight.min(1.0);
+        }
         let are_first = self.responses < FIRST_RESPONSES;
         self.responses += new.responses;
         let window = (size / 4.0).max(LATEST_RESPONSES).min(self.responses);
@@ -114,6 +139,7 @@ mod tests {
             new: RequestCounts::steady(1.0, time, 0.0),
             in_flight: 8.0,
             backlog,
+            uploads: 0.0,
         };
         for _ in 0..40 {
             saturation.record(requests, 8.0, page_time, 0.25);
@@ -129,6 +155,17 @@ mod tests {
             respond(&mut saturation, 4.0, 0.0, page_time);
             let share = saturation.useful_share();
             assert_eq!(share.is_some(), has_queue, "{page_time:?}");
+        }
+    }
+
+    #[test]
+    fn long_polls_have_no_regular_time() {
+        for (times, is_regular) in [([3.0, 5.0], true), ([1.0, 15.0], false)] {
+            let mut saturation = CapSaturation::default();
+            for time in times.into_iter().cycle().take(8) {
+                saturation.add_responses(RequestCounts::steady(1.0, time, 0.0), 1.0);
+            }
+            assert_eq!(saturation.regular_time(3.0).is_some(), is_regular);
         }
     }
 

@@ -218,23 +218,9 @@ impl SourceTraffic {
         (time < share * usual && self.recent.responses > needed).then_some(time)
     }
 
-    /// Returns the time of a source that is not known as a page, if it now responds like one.
-    pub(super) fn time_as_page(&self) -> Option<f32> {
-        let (time, usual) = self.recent.typical_time().zip(self.usual.typical_time())?;
-        let is_prompt = self.recent.prompt > 2.0 && self.recent.late_share() < 0.3;
-        (!self.is_page() && is_prompt && time < PAGE_TIME_MAX).then_some(time.min(usual))
-    }
-
     pub(super) fn is_as_quick_as_usual(&self) -> bool {
         let times = self.recent_time().zip(self.usual.typical_time());
         times.is_some_and(|(time, usual)| time < 1.3 * usual)
-    }
-
-    /// Reports whether it is far quicker than in a slowdown that was accepted, or has had none.
-    pub(super) fn has_recovered(&self) -> bool {
-        let usual = self.usual.typical_time().unwrap_or(0.0);
-        let times = self.recent_time().zip(self.base);
-        times.is_some_and(|(time, base)| time < 0.5 * base || base < 1.5 * usual)
     }
 
     /// Returns the requests that it would have in flight at its usual rate, if each took longer by
@@ -252,6 +238,11 @@ impl SourceTraffic {
 
     pub(super) fn may_be_polls(&self) -> bool {
         self.usual.mean_time() > PAGE_TIME_MAX
+    }
+
+    /// Reports whether its usual times vary as widely as those of long polls.
+    pub(super) fn is_irregular(&self) -> bool {
+        self.usual.spread() > 0.6
     }
 
     /// Reports whether it is a URL class whose first responses were as quick as those of a page.

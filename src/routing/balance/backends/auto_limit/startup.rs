@@ -11,10 +11,12 @@ use super::harm::LOST_MIN;
 use super::rise::Rise;
 use super::sources::{LoadSource, PAGE_TIME_MAX, SourceTraffic, Sources};
 
-/// The requests of heavy clients are compared this often, from the first lost client on.
+/// The requests of heavy clients are compared this often, from the first lost client on. The
+/// comparison starts over after this many periods, because some URLs always lose users.
 const PILE_PERIOD: f32 = 20.0;
+const PILE_PERIODS: u8 = 5;
 
-/// They pile up if they grow by this factor in a period, in which this share of the others leave.
+/// They pile up if they grow by this factor, while this share of the others leave in each period.
 const PILE_GROWTH: f32 = 1.2;
 const LOST_SHARE: f32 = 0.15;
 
@@ -29,27 +31,29 @@ pub(super) struct StartupQueue {
 }
 
 /// The requests that heavy clients have in flight. They also show a queue at a single backend,
-/// where most responses of a URL class stay prompt.
+/// where most responses of a URL class stay prompt. Beside a late page, all requests count.
 #[derive(Default)]
 struct Pile {
     /// The time in this period, and its requests that may be victims.
     age: f32,
     sent: f32,
     lost: f32,
-    /// Its size at the start of the period, if clients were lost in the one before.
+    /// Its least size at the end of the periods in a row that have lost clients.
     size: Option<f32>,
+    periods: u8,
     has_grown: bool,
 }
 
 impl StartupQueue {
     /// Once the node `is_mature`, only the responses of URL classes count, because a client must
-    /// not start the limit by sending slow requests.
+    /// not start the limit by sending slow requests. A pile that has begun is followed to its end.
     pub(super) fn review(
         &mut self,
         sources: &Sources,
         caps: &SourceCaps,
         is_mature: bool,
         has_affinity: bool,
+        has_late_page: bool,
         seconds: f32,
     ) {
         let StartupQueue {
@@ -62,8 +66,10 @@ impl StartupQueue {
         self.has_losses = !is_mature && unknown.clone().any(|own| own.recent.lost > 0.5);
         // Beside a quick page, it is more likely that long polls have just begun.
         let has_quick_page = sources.all().any(is_working_page);
-        if !is_mature && caps.is_empty() && (has_affinity || !has_quick_page) {
-            self.pile = pile.after(sources, seconds);
+        let is_watched = !is_mature || pile.size.is_some();
+        if is_watched && caps.is_empty() && (has_affinity || !has_quick_page) {
+            let counts_urls = has_late_page && sources.all().any(|own| !own.has_settled());
+            self.pile = pile.after(sources, counts_urls, seconds);
         }
         if has_quick_page {
             return;
@@ -89,10 +95,11 @@ impl StartupQueue {
         self.rises.get(&source).is_some_and(Rise::is_late)
     }
 
-    /// Reports whether a URL class is late, or a client is and a URL class may be its victim.
+    /// Reports whether a URL class is late or keeps losing users, or may be the victim of a client.
     pub(super) fn has_delay(&self, sources: &Sources) -> bool {
         let mut late = self.rises.iter().filter(|(_, rise)| rise.is_late());
         late.any(|(source, _)| source.client().is_none() || sources.all().any(may_be_victim))
+            || self.pile.size.is_some()
     }
 
     /// Reports whether the requests of other nodes might complete the evidence.
@@ -124,29 +131,31 @@ impl StartupQueue {
 }
 
 impl Pile {
-    fn after(mut self, sources: &Sources, seconds: f32) -> Pile {
+    fn after(mut self, sources: &Sources, counts_urls: bool, seconds: f32) -> Pile {
         let victims = sources.all().filter(|own| may_be_victim(own));
         self.lost += victims.clone().map(|own| own.all.new.lost).sum::<f32>();
-        if self.lost > 0.0 {
+        if self.lost > 0.0 || self.size.is_some() {
             self.sent += victims.map(|own| own.all.new.sent).sum::<f32>();
             self.age += seconds;
         }
         if self.age < PILE_PERIOD {
             return self;
         }
-        if self.lost <= (LOST_SHARE * self.sent).max(LOST_MIN) {
+        if self.lost <= (LOST_SHARE * self.sent).max(LOST_MIN) || self.periods == PILE_PERIODS {
             return Pile::default();
         }
         // Uploads pile up by the choice of their client, and are never late.
         let waiting = sources
-            .clients()
+            .all()
+            .filter(|own| counts_urls || own.client.is_some())
             .filter(|own| own.recent.late + own.recent.lost > own.recent.sent / 4.0);
         let size: f32 = waiting.map(|own| own.all.in_flight).sum();
         Pile {
-            size: Some(size),
+            size: Some(self.size.map_or(size, |least| least.min(size))),
+            periods: self.periods + 1,
             has_grown: self
                 .size
-                .is_some_and(|before| size > PILE_GROWTH * before + 2.0 * before.sqrt()),
+                .is_some_and(|least| size > PILE_GROWTH * least + 2.0 * least.sqrt()),
             ..Pile::default()
         }
     }

@@ -20,7 +20,7 @@ use super::sources::{LoadSource, SourceTraffic, Sources};
 use super::traffic::{CountedFlows, NodeFlows};
 use super::usual::UsualTraffic;
 use super::witnesses::{PageVerdict, WitnessPace, Witnesses};
-use crate::backends::judgement::UrlClass;
+use crate::backends::judgement::{ClassSet, UrlClass};
 use crate::backends::queue::claim::KeyIndex;
 
 /// The time between two reviews.
@@ -31,10 +31,8 @@ const REVIEW: f64 = 0.25;
 const FIRST_OUTAGE_MAX: f32 = 1.0;
 const LOSSES_MAX: f32 = 60.0;
 
-/// With caps, it starts after an outage of this length. A young node knows too little to judge a
-/// drain well, so it gives a deep cut up to the second time to take effect.
+/// With caps, it starts after an outage of this length.
 const OUTAGE_MAX: f32 = 4.0;
-const SETTLING_OUTAGE_MAX: f32 = 20.0;
 
 /// For this long after a limit that has helped, an outage needs no further evidence.
 const QUEUE_MEMORY: f64 = 120.0;
@@ -87,6 +85,8 @@ struct LastLimit {
 struct SeenClasses {
     /// The one that each counter of the queue has stood for lately.
     urls: BTreeMap<UrlClass, UrlId>,
+    /// Those of them whose first request is still waiting.
+    unsent: BTreeSet<UrlClass>,
     /// When the first was seen, if the history of the group was older.
     late_start: Option<f64>,
 }
@@ -122,7 +122,8 @@ impl LimitState {
         if self.classes.urls.is_empty() && self.usual.is_empty() && known.rate.is_some() {
             self.classes.late_start = Some(self.now);
         }
-        if self.classes.urls.insert(known.class, flow.url) != Some(flow.url)
+        let was_unsent = self.classes.unsent.remove(&known.class);
+        if (self.classes.urls.insert(known.class, flow.url) != Some(flow.url) || was_unsent)
             && self
                 .classes
                 .late_start
@@ -286,7 +287,24 @@ impl LimitState {
             let key = self.key(source)?;
             Some((key, self.local_slots(source, cap, in_flight(key))))
         });
-        slots.collect()
+        let unseen = self.unseen_classes().map(|class| (class.into(), 0));
+        slots.chain(unseen).collect()
+    }
+
+    /// Looks up the `id` of each class whose first request is `waiting`.
+    pub(super) fn identify(
+        &mut self,
+        waiting: &BTreeSet<KeyIndex>,
+        id: impl Fn(UrlClass) -> UrlId,
+    ) {
+        let classes = self
+            .unseen_classes()
+            .filter(|class| waiting.contains(&(*class).into()));
+        let urls: Vec<_> = classes.map(|class| (class, id(class))).collect();
+        self.classes
+            .unsent
+            .extend(urls.iter().map(|(class, _)| class));
+        self.classes.urls.extend(urls);
     }
 
     /// `waiting` has the clients and URL classes whose requests have waited for their caps.
@@ -342,6 +360,22 @@ impl LimitState {
         }
     }
 
+    /// Returns the classes without a request on this node, if one may be a URL with a cap. They
+    /// wait for a review, because each node would otherwise let one costly request pass.
+    fn unseen_classes(&self) -> impl Iterator<Item = UrlClass> {
+        let seen = &self.classes.urls;
+        let has_unseen_cap = !seen.is_empty()
+            && self
+                .caps
+                .iter()
+                .any(|(source, _)| self.key(source).is_none());
+        let classes = has_unseen_cap.then(|| ClassSet::ALL.iter());
+        classes
+            .into_iter()
+            .flatten()
+            .filter(|class| !seen.contains_key(class))
+    }
+
     /// Returns this node's part of the slots of a source. The queue has `counted` some
     /// requests for it that do not use them: its backlog, streams, or those of heavy clients.
     fn local_slots(&self, source: LoadSource, cap: &SourceCap, counted: u32) -> u32 {
@@ -359,9 +393,13 @@ impl LimitState {
                 .clients()
                 .filter(|client| source == LoadSource::Url(client.url));
             let mut exempt: f32 = clients.map(|client| client.local.in_flight).sum();
-            // A backlog at one backend must not keep a page from the others.
+            // A backlog at one backend must not keep a page from the others, and neither must
+            // clients that upload slowly.
             if !cap.is_flood() && self.witnesses.contains(source) && own.is_page() {
                 exempt += own.local.backlog;
+                if source.client().is_none() {
+                    exempt += own.local.uploads;
+                }
                 elsewhere -= own.all.backlog - own.local.backlog;
             }
             counted.min(exempt as u32)
@@ -377,7 +415,12 @@ impl LimitState {
     /// Reports whether a source stands out, waits in the queue of other pages, and has this `share`
     /// of the requests in flight.
     fn has_suspect(&self, share: f32) -> bool {
-        let least = (share * self.sources.work_in_flight()).max(1.5);
+        // On a young node, the requests in a queue would pass for long polls.
+        let work = self
+            .sources
+            .all()
+            .filter(|own| !own.may_be_polls() || self.usual.is_young() && !own.has_settled());
+        let least = (share * work.map(|own| own.all.in_flight).sum::<f32>()).max(1.5);
         let delay = self.witnesses.delay(&self.sources);
         self.sources.iter().any(|(source, own)| {
             own.all.in_flight > least
@@ -402,15 +445,7 @@ impl LimitState {
             let holds_page = self.caps.iter().any(|(source, cap)| {
                 self.witnesses.contains(source) && cap.is_held() && !cap.is_flood()
             });
-            let is_settling = self.usual.is_young()
-                && self.caps.has_stopped_flood()
-                && self.caps.is_settling(self.pace(), &self.peers);
-            outage
-                > if is_settling {
-                    SETTLING_OUTAGE_MAX
-                } else {
-                    OUTAGE_MAX
-                }
+            outage > OUTAGE_MAX
                 || holds_page
                     && self.witnesses.since_prompt() > UNCONFIRMED_MAX + self.pace().round()
         } else {
@@ -457,15 +492,15 @@ impl LimitState {
                     .open(&self.sources, &self.witnesses, BTreeSet::new());
                 self.begin_slowdown();
             }
-            Some(Conclusion::Slowdown) => self.accept_slowdown(drain.least_slowdown()),
+            Some(Conclusion::Slowdown) => self.accept_slowdown(&drain),
         }
     }
 
-    fn accept_slowdown(&mut self, least_delay: f32) {
+    fn accept_slowdown(&mut self, drain: &BacklogDrain) {
         let witnesses = self.witnesses.traffic(&self.sources);
         let delays =
             witnesses.map(|own| own.slower_time() - own.usual.typical_time().unwrap_or(0.0));
-        let delay = delays.reduce(f32::min).unwrap_or(0.0).max(least_delay);
+        let delay = drain.slowdown(delays.reduce(f32::min).unwrap_or(0.0));
         let pages = self.sources.all().filter(|own| {
             self.witnesses.contains(own.source())
                 || own.is_page() && self.caps.contains(own.source()) && !own.is_as_quick_as_usual()
@@ -497,11 +532,11 @@ impl LimitState {
             .last
             .queued
             .filter(|time| self.now < time + QUEUE_MEMORY);
-        if self.caps.has_deferred() || self.last.queued.is_some() && self.is_active() {
+        if self.last.queued.is_some() && self.is_active() {
             self.last.queued = Some(self.now);
         }
-        self.caps
-            .update(&self.sources, &self.witnesses, &self.peers);
+        self.caps.update(&self.sources, &self.peers);
+        self.caps.judge_demand(&self.sources, self.usual.is_young());
         self.caps.set_floors(
             &self.sources,
             &self.witnesses,
@@ -569,14 +604,26 @@ impl LimitState {
     /// Replaces the times that were learned in a queue, just after a start.
     fn correct_usual_times(&mut self) {
         for own in self.sources.all() {
+            let source = own.source();
+            let measured = self
+                .caps
+                .get(source)
+                .and_then(SourceCap::page_time)
+                .filter(|_| self.usual.is_young());
             let time = if self.usual.is_mature() && own.is_page() {
                 None
-            } else if self.witnesses.contains(own.source()) {
-                own.time_as_page().or(own.time_far_below_usual())
-            } else if !own.has_settled() && !own.may_be_polls() && own.client.is_none() {
-                own.time_far_below_usual()
+            } else if self.witnesses.contains(source) {
+                let base = own.base.unwrap_or(0.0);
+                // Quicker pages have enough recent responses.
+                let measured = measured.filter(|time| base > 1.0 && *time < 0.6 * base);
+                measured.or(own.time_far_below_usual())
             } else {
-                None
+                measured.filter(|time| {
+                    self.drain.is_none()
+                        && self
+                            .witnesses
+                            .admit_page(source, *time, &self.sources, &self.caps)
+                })
             };
             if let Some(time) = time {
                 let is_own = |flow: FlowId| match own.client {

@@ -9,9 +9,10 @@ use super::detector::{Detector, ResponseWait};
 use super::drain::{BacklogDrain, Conclusion};
 use super::harm::{Harm, Tolerance};
 use super::peers::PeerReports;
-use super::requests::{FlowId, SentRequests};
+use super::requests::{FlowId, FlowSample, SentRequests};
 use super::sources::{LoadSource, SourceTraffic, Sources};
 use super::state::{GroupTraits, KnownClass, LimitState};
+use super::traffic::{CountedFlows, NodeFlows};
 use super::witnesses::Witnesses;
 use super::*;
 
@@ -156,18 +157,70 @@ fn upload_takes_no_part_in_a_drain() {
     }
 }
 
+/// A few such uploads filled the cap of a page, and its other users waited for a minute.
+#[test]
+fn upload_counts_as_slow_until_it_is_complete() {
+    let mut requests = SentRequests::default();
+    let number = requests.send(PAGE, 1.0, Some(0.1), 0.0);
+    requests.set_awaited(number, None);
+    let mut slow = |now| requests.review(false, now)[&PAGE].uploads as u32;
+    assert_eq!([slow(0.25), slow(1.0)], [0, 1]);
+    requests.set_awaited(number, Some(1.0));
+    assert_eq!(requests.review(false, 1.25)[&PAGE].uploads as u32, 0);
+}
+
+/// Each of ten nodes let one request of a costly URL pass, which doubled the time of a drain.
+#[test]
+fn first_request_of_a_url_waits_for_the_cap_that_other_nodes_have_set() {
+    let mut state = LimitState::default();
+    pass(&mut state, 1..2, true);
+    let handed =
+        serde_json::json!({"usual": [], "caps": [[{"Url": 7}, SourceCap::new(0.0, true)]]});
+    state.take_over(&serde_json::from_value(handed).unwrap());
+    let [page, costly, other] = [0, 1, 2].map(|class| UrlClass::from(class).into());
+    let slots = |state: &LimitState| {
+        let slots = state.slots(|_| 0);
+        [page, costly, other].map(|key| slots.get(&key).copied())
+    };
+    assert_eq!(slots(&state), [None, Some(0), Some(0)]);
+    state.identify(&[costly].into(), |_| 7);
+    assert_eq!(slots(&state), [None, Some(0), None]);
+}
+
+/// Users who repeated a request for a URL that hung got caps, which held back their other pages.
+#[test]
+fn user_with_a_few_late_requests_counts_for_its_url() {
+    for (in_flight, is_heavy) in [(3.0, false), (5.0, true)] {
+        let mut node = NodeFlows::default();
+        for (client, in_flight) in [(None, 12.0), (Some(1), in_flight)] {
+            let sample = FlowSample {
+                new: RequestCounts::steady(in_flight / 3.0, 3.0, 1.0),
+                in_flight,
+                ..FlowSample::default()
+            };
+            node.samples.insert(FlowId { client, ..PAGE }, sample);
+        }
+        let (mut flows, caps) = (CountedFlows::default(), SourceCaps::default());
+        flows.review(&node, &NodeFlows::default(), &caps, 1.0);
+        assert_eq!(flows.sources(&caps).clients().next().is_some(), is_heavy);
+    }
+}
+
+/// Prompt responses are not those of the backlog, so they do not prolong the drain.
 #[test]
 fn drain_without_witnesses_ends_although_its_backlog_stays() {
-    let mut sources = Sources::default();
-    let own = sources.entry(PAGE);
-    own.all.backlog = 10.0;
-    own.all.new = RequestCounts::steady(1.0, 0.1, 0.0);
-    let (witnesses, mut caps) = (Witnesses::default(), SourceCaps::default());
-    let mut drain = BacklogDrain::new(1.0, false);
-    drain.hold(&sources, &witnesses, &mut caps);
-    let mut review = || drain.review(&sources, &witnesses, &caps, &PeerReports::default(), 1.0);
-    let end = (1..300).find_map(|second| Some((second, review()?)));
-    assert_eq!(end, Some((181, Conclusion::Queue)));
+    for (late_share, seconds) in [(1.0, 181), (0.0, 16)] {
+        let mut sources = Sources::default();
+        let own = sources.entry(PAGE);
+        own.all.backlog = 10.0;
+        own.all.new = RequestCounts::steady(1.0, 0.1, late_share);
+        let (witnesses, mut caps) = (Witnesses::default(), SourceCaps::default());
+        let mut drain = BacklogDrain::new(1.0, false);
+        drain.hold(&sources, &witnesses, &mut caps);
+        let mut review = || drain.review(&sources, &witnesses, &caps, &PeerReports::default(), 1.0);
+        let end = (1..300).find_map(|second| Some((second, review()?)));
+        assert_eq!(end, Some((seconds, Conclusion::Queue)));
+    }
 }
 
 #[test]

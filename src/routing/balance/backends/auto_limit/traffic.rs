@@ -17,6 +17,9 @@ const HEAVY_CLIENTS: usize = 4;
 /// A client does so once it has more requests in flight than this, or sends more in a second.
 const HEAVY_LOAD: f32 = 1.2;
 
+/// An ordinary user may have up to this many, by repeating requests that are late.
+const USER_LOAD_MAX: f32 = 3.5;
+
 #[derive(Default)]
 pub(super) struct CountedFlows {
     flows: BTreeMap<FlowId, CountedFlow>,
@@ -103,8 +106,15 @@ impl CountedFlows {
 
     pub(super) fn sources(&self, caps: &SourceCaps) -> Sources {
         let totals = self.by_url(CountedFlow::weight);
-        let loads = self.flows.iter().map(|(id, flow)| (*id, flow.weight()));
-        let loads = loads.filter(|(id, load)| *load > totals[&id.url] / 16.0);
+        let busy = self.by_url(|flow| flow.recent.busy);
+        let sent = self.by_url(|flow| flow.recent.sent.max(flow.recent.ended));
+        let loads = self.flows.iter().filter_map(|(id, flow)| {
+            let url_time = busy[&id.url] / sent[&id.url].max(f32::EPSILON);
+            let load = flow.weight();
+            let is_ordinary = load < USER_LOAD_MAX && flow.recent.mean_time() < 2.0 * url_time;
+            let parts = if is_ordinary { 3.0 } else { 16.0 };
+            (load > totals[&id.url] / parts).then_some((*id, load))
+        });
         let regulars = self.flows.iter().filter(|(_, flow)| flow.usual.sent > 0.0);
         let mut heavy: BTreeSet<_> = heaviest(loads, HEAVY_LOAD).collect();
         heavy.extend(regulars.filter_map(|(id, _)| id.client));
@@ -149,12 +159,15 @@ impl CountedFlows {
         flows.truncate(DEMAND_REPORTS_MAX);
         let reports = flows.into_iter().map(|(_, id, flow)| {
             let cap = caps.get(LoadSource::from(id));
+            // They must not use up the slots of a page on the other nodes.
+            let is_page = id.client.is_none() && cap.is_some_and(|cap| !cap.is_flood());
+            let uploads = if is_page { flow.local.uploads } else { 0.0 };
             DemandReport {
                 url: id.url,
                 client: id.client,
                 is_held: cap.is_some_and(SourceCap::is_held_here),
                 cap: cap.map_or(0, |cap| (cap.size() * REPORT_SCALE) as u32),
-                in_flight: (flow.local.in_flight * REPORT_SCALE) as u32,
+                in_flight: ((flow.local.in_flight - uploads) * REPORT_SCALE) as u32,
                 backlog: (flow.local.backlog * REPORT_SCALE) as u32,
                 new: std::mem::take(&mut flow.unreported).to_report(),
                 usual: flow.local_usual.to_report(),

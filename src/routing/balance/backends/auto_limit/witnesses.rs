@@ -204,8 +204,15 @@ impl Witnesses {
         seconds: f32,
     ) {
         self.record(sources, caps, has_affinity, seconds);
-        self.startup
-            .review(sources, caps, is_mature, has_affinity, seconds);
+        let has_late_page = self.verdict != PageVerdict::Prompt;
+        self.startup.review(
+            sources,
+            caps,
+            is_mature,
+            has_affinity,
+            has_late_page,
+            seconds,
+        );
         let counted = self.counted(caps);
         let is_delayed = self.all.is_delayed() || counted.iter().any(|(_, harm)| harm.is_delayed());
         self.verdict = if is_delayed {
@@ -285,6 +292,22 @@ impl Witnesses {
     /// Adds the pages that were only sometimes late, because there was a queue.
     pub(super) fn admit_doubtful(&mut self) {
         self.witnesses.append(&mut self.doubtful);
+    }
+
+    /// Adds a URL class that responds like a page in this `time`, if the witnesses are all slow or
+    /// floods, as may happen on a young node. Returns true if it was added.
+    pub(super) fn admit_page(
+        &mut self,
+        source: LoadSource,
+        time: f32,
+        sources: &Sources,
+        caps: &SourceCaps,
+    ) -> bool {
+        let is_needed = self.traffic(sources).all(|other| {
+            caps.is_flood(other.source())
+                || other.base.is_none_or(|base| base > (1.5 * time).max(0.5))
+        });
+        is_needed && source.client().is_none() && self.witnesses.insert(source)
     }
 
     /// Takes the other pages as witnesses, if a single one has stayed late. It may be the cause,
@@ -372,6 +395,7 @@ impl Witnesses {
         self.since_prompt += seconds;
         self.since_sent += seconds;
         let has_trouble = !caps.is_empty() || self.delayed_for > 0.0;
+        let prompt_time = self.prompt_time(sources).filter(|_| !caps.is_empty());
         for own in sources.all() {
             let is_witness = self.witnesses.contains(&own.source());
             // On a young node, a queue would soon make its victims look like long polls.
@@ -400,6 +424,11 @@ impl Witnesses {
                 counts.late = 0.0;
                 counts.lost = 0.0;
             }
+            if prompt_time.is_some_and(|time| is_late_by_itself(own, time)) {
+                counts.prompt += counts.late;
+                counts.late = 0.0;
+                counts.lost = 0.0;
+            }
             harm.record(counts, own.tolerance, seconds);
             // A flood that has ended sends nothing that could clear its record.
             if own.all.in_flight == 0.0 && cap.is_some_and(|cap| cap.is_flood() && !cap.is_held()) {
@@ -417,6 +446,7 @@ impl Witnesses {
             if (is_witness || own.usual.sent < 1.0)
                 && !caps.may_be_costly(source)
                 && own.tolerance.late < 0.3
+                && self.is_telling(source, caps)
             {
                 new += counts;
                 if own.is_page() {
@@ -427,10 +457,28 @@ impl Witnesses {
         self.all.record(new, usual.tolerance(), seconds);
     }
 
+    /// Returns the usual time of the quickest URL class that needs a worker, and is clearly prompt.
+    fn prompt_time(&self, sources: &Sources) -> Option<f32> {
+        let prompt = self.traffic(sources).filter(|own| {
+            own.client.is_none()
+                && own.does_prompt_work()
+                && own.recent.prompt > 3.0
+                && own.recent.late_share() < 0.1
+        });
+        prompt.filter_map(|own| own.base).reduce(f32::min)
+    }
+
+    /// A client with a cap may have made itself late, so it counts only if no URL class can.
+    fn is_telling(&self, source: LoadSource, caps: &SourceCaps) -> bool {
+        let is_client = |source: &LoadSource| source.client().is_some();
+        !is_client(&source) || !caps.contains(source) || self.witnesses.iter().all(is_client)
+    }
+
     /// Returns the pages whose lateness shows a queue. One that is held back may be late because it
     /// has turned costly. So only the best of those counts, and only if no other witness is left.
     fn counted(&self, caps: &SourceCaps) -> Vec<(LoadSource, Harm)> {
         let urls = self.urls.iter().map(|(url, harm)| (*url, *harm));
+        let urls = urls.filter(|(url, _)| self.is_telling(*url, caps));
         let (held, mut free): (Vec<_>, Vec<_>) =
             urls.partition(|(url, _)| caps.may_be_costly(*url));
         let is_witness = |(url, _): &(LoadSource, Harm)| self.witnesses.contains(url);
@@ -471,6 +519,15 @@ impl DelayTrend {
             .level
             .is_some_and(|level| load > 1.25 * level + level.sqrt());
     }
+}
+
+/// Reports whether a queue cannot explain why a source is late, because a page that usually takes
+/// `prompt_time` would then be late too. That page may have workers of its own, so this never holds
+/// while most clients give up.
+fn is_late_by_itself(own: &SourceTraffic, prompt_time: f32) -> bool {
+    own.recent.late_share() > 0.4
+        && own.recent.lost < own.recent.sent / 2.0
+        && own.base.is_some_and(|base| prompt_time < 1.5 * base + 0.05)
 }
 
 /// Keeps the `candidates` that pass a `test`, unless none does.
