@@ -35,7 +35,10 @@ fn behind(site: &str, group: &str) -> World {
 }
 
 fn slow_site(site: &str, group: &str) -> World {
-    let mut world = World::site(1, site, group);
+    with_slow_backend(World::site(1, site, group))
+}
+
+fn with_slow_backend(mut world: World) -> World {
     world.backend(1, |request, _| match request.target() {
         "/slow?stream" => vec![send("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\n")],
         "/slow?hang" => Vec::new(),
@@ -126,19 +129,19 @@ fn only_the_late_url_waits_and_only_until_the_key_is_removed() {
     assert_eq!(waiting(&world), 0);
 }
 
-/// The copies joined the backlog, so the outage lasted more than twice as long.
+/// It got 504, although the other backend would have served it.
 #[test]
-fn timeout_is_not_retried_during_a_drain() {
-    for (key, attempts) in [("", 2), ("requests_max = 'auto'", 1)] {
-        let mut world = slow_site("", &format!("retry.per_try_timeout = '4s'\n{key}"));
-        let _client = begin(&mut world, "/slow?hang");
-        for number in 0..140 {
-            fall_behind(&mut world, number);
-        }
-        world.run_for(millis(1000));
-        let seen = world.seen_by(1);
-        let copies = seen.iter().filter(|line| *line == "GET /slow?hang");
-        assert_eq!(copies.count(), attempts, "{key}");
+fn timeout_at_a_hanging_backend_is_retried_during_a_drain() {
+    let keys = "policy = 'round_robin'\nretry.per_try_timeout = '7s'\nrequests_max = 'auto'";
+    let mut world = with_slow_backend(World::site(2, "", keys));
+    world.backend(2, |_, _| Vec::new());
+    let clients = [(); 2].map(|()| begin(&mut world, "/slow"));
+    for number in 0..240 {
+        fall_behind(&mut world, number);
+    }
+    assert_eq!(phase(&world), Some(LimitPhase::Draining));
+    for client in clients {
+        assert_eq!(world.wait_for(&client, 0).unwrap().status(), 200);
     }
 }
 

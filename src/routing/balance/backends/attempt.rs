@@ -359,13 +359,6 @@ impl Attempts {
         if u32::from(self.retries()) >= request.retries_max {
             return Err(fault);
         }
-        // The request is still in the backlog, and a copy would only prolong the drain.
-        if fault == Fault::UpstreamTimeout
-            && request.group.throttles(self.profile)
-            && request.group.auto_limit().is_draining(request.now_micros)
-        {
-            return Err(fault);
-        }
         if was_sent
             && !request.group.retry().same_backend
             && let Some(last) = self.last

@@ -613,6 +613,27 @@ fn no_limit_is_left_a_minute_after_an_incident() {
     }
 }
 
+/// Each of them stood out in turn, so they lost up to half of their requests for minutes.
+#[test]
+#[ignore = "takes a while"]
+fn thirty_users_behind_a_hash_are_not_taken_for_floods() {
+    for (incident, seed) in [
+        (SiteIncident::BadBackend, 60_007),
+        (SiteIncident::Pause, 60_002),
+        (SiteIncident::Flood, 60_010),
+    ] {
+        let site = GeneratedSite::new(&SiteDraws::new(seed), incident);
+        let mut scenario = site.scenario(&scoreboard());
+        scenario.traffic.keys = 30;
+        scenario.duration += 40.0;
+        let mut entrant = weir(&scenario, "maglev");
+        entrant.group.insert("requests_max".into(), "auto".into());
+        let end = run(&scenario, &entrant, seed).limited_until;
+        let latest = ONSET + LENGTH + 60.0;
+        assert!(end.is_none_or(|end| end < latest), "{site}: {end:?}");
+    }
+}
+
 /// After tuning a rule, run seeds that you have not looked at: `WEIR_SEEDS` of them from
 /// `WEIR_SEED`.
 #[test]

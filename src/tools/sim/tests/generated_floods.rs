@@ -223,7 +223,7 @@ fn generated_floods_do_not_crowd_out_the_pages() {
                 89, 145, 173, 191, 402, 1165, 1231, 3527, 5439, 6455, 10633, 12747, 20943, 22781,
                 23929, 25590, 26334, 50676, 61065, 61089, 61198, 81164, 112697, 117398, 200081,
                 22555, 30044, 123737, 203452, 221603, 300607, 511260, 623976, 900102, 900739,
-                901455, 1003510, 1003115, 127, 7434,
+                901455, 1003510, 1003115, 127, 7434, 300237, 700153,
             ],
         ),
         (
@@ -234,19 +234,22 @@ fn generated_floods_do_not_crowd_out_the_pages() {
                 16577, 17595, 18036, 18204, 18652, 19591, 19792, 21734, 26334, 50708, 62044, 62130,
                 65016, 65053, 92101, 104158, 202057, 207103, 100691, 117254, 126260, 202941,
                 319405, 502382, 513147, 606715, 135069, 601235, 607459, 1002454, 5013, 101344,
-                7003, 7033, 7042, 12543, 30072, 31096,
+                7003, 7033, 7042, 12543, 30072, 31096, 200311, 300080, 700150,
             ],
         ),
         (
             Onset::RareAndCostly,
-            vec![1, 171, 7012, 7068, 7076, 7135, 7217, 12309, 31397],
+            vec![
+                1, 171, 7012, 7068, 7076, 7135, 7217, 12309, 31397, 12035, 200113,
+            ],
         ),
         (Onset::SecondFlood, vec![1, 2, 3, 4]),
         (Onset::RotatingUrls, vec![1, 2, 3, 4]),
         (
             Onset::AfterStart,
             vec![
-                1, 128, 7025, 7042, 7136, 7556, 9218, 12446, 12549, 30045, 31835, 31891,
+                1, 128, 7025, 7042, 7136, 7556, 9218, 12446, 12549, 30045, 31344, 31835, 32102,
+                50110,
             ],
         ),
     ] {
@@ -266,6 +269,28 @@ fn generated_floods_do_not_crowd_out_the_pages() {
         }
     }
     assert!(report.is_empty(), "{report}");
+}
+
+/// A site that has nearly failed once often fails with other requests, so this finds more faults
+/// than new sites do.
+#[test]
+#[ignore = "takes a while"]
+fn hard_sites_keep_the_guarantee_with_other_requests() {
+    for (onset, site, run) in [
+        (Onset::AfterStart, 31_581, 1),
+        (Onset::AfterStart, 7243, 3),
+        (Onset::AfterStart, 7042, 8),
+        (Onset::AfterStart, 30_045, 5),
+        (Onset::PollsTurnIntoWork, 12_543, 3),
+        (Onset::Surge, 189, 4),
+    ] {
+        let (text, policy) = draw_scenario(site, onset);
+        let outage = longest_outage(&load(&text), policy, site + 1_000_003 * run);
+        assert!(
+            outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
+            "{site}: {outage:?}"
+        );
+    }
 }
 
 /// The pages that join the backlog prolong it, so the first outage of this run takes 25 seconds.

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use super::requests::late_after;
 use super::saturation::CapSaturation;
-use super::sources::{RECENT, SourceTraffic};
+use super::sources::{PAGE_TIME_MAX, RECENT, SourceTraffic, is_far_above};
 
 /// The smallest cap outside a drain. One below one leaves pauses between the requests.
 const CAP_MIN: f32 = 0.1;
@@ -13,9 +14,14 @@ const CAP_MIN: f32 = 0.1;
 /// A source counts as held back for this long after one of its requests has waited.
 const HELD_FOR: f32 = 5.0;
 
-/// A cap ends after this long without a wait. That of a suspect stays in case it returns.
+/// A cap ends after this long without a wait. That of a suspect stays in case it returns, and for
+/// this many times its response time on top, because a flood of slow requests seldom waits.
 const IDLE_MAX: f32 = 10.0;
 const SUSPECT_IDLE_MAX: f32 = 45.0;
+const SUSPECT_ROUNDS: f32 = 10.0;
+
+/// A few requests that take longer than this can fill a small backend for many seconds.
+const SLOW: f32 = 1.5;
 
 /// A pause makes up for at most this much time of a request.
 const DEBT_MAX: f32 = 12.0;
@@ -33,9 +39,6 @@ pub(super) struct SourceCap {
     harmful: Option<f32>,
     /// True if it needs far more of the backends than usual.
     is_flood: bool,
-    /// What its [demand](super::demand) says about that on a young node. It takes precedence.
-    #[serde(default)]
-    is_flood_by_demand: Option<bool>,
     /// Its requests a second before it was held back.
     #[serde(default)]
     rate: f32,
@@ -66,7 +69,7 @@ impl SourceCap {
     }
 
     pub(super) fn is_flood(&self) -> bool {
-        self.is_flood_by_demand.unwrap_or(self.is_flood)
+        self.is_flood
     }
 
     pub(super) fn mark_flood(&mut self) {
@@ -75,20 +78,6 @@ impl SourceCap {
 
     pub(super) fn clear_flood(&mut self) {
         self.is_flood = false;
-        self.is_flood_by_demand = None;
-    }
-
-    /// Keeps what its demand has last said, but lets later evidence change that.
-    pub(super) fn adopt_demand(&mut self) {
-        self.is_flood = self.is_flood();
-        self.is_flood_by_demand = None;
-    }
-
-    pub(super) fn set_flood_by_demand(&mut self, is_flood: Option<bool>) {
-        self.is_flood_by_demand = is_flood;
-        if is_flood == Some(true) {
-            self.floor = 0.0;
-        }
     }
 
     /// Returns its requests in flight when it last did harm.
@@ -96,8 +85,12 @@ impl SourceCap {
         self.harmful
     }
 
+    /// Forgets its harm, unless its requests are slow work. Those would overshoot by far.
     pub(super) fn clear_blame(&mut self) {
-        self.harmful = None;
+        let time = self.saturation.regular_time(2.0);
+        if !time.is_some_and(|time| (SLOW..WORK_TIME_MAX).contains(&time)) {
+            self.harmful = None;
+        }
     }
 
     pub(super) fn has_floor(&self) -> bool {
@@ -139,13 +132,14 @@ impl SourceCap {
 
     /// A client that `is_heavy` is a suspect, because it may need just as much as there is.
     pub(super) fn is_over(&self, is_heavy: bool) -> bool {
-        let is_suspect = is_heavy || self.is_flood() || self.harmful.is_some();
-        self.idle.min(self.age)
-            > if is_suspect {
-                SUSPECT_IDLE_MAX
-            } else {
-                IDLE_MAX
-            }
+        let time = self.saturation.time().min(DEBT_MAX);
+        let is_slow = time > 4.0 && !self.is_irregular();
+        let idle_max = if is_heavy || is_slow || self.is_flood || self.harmful.is_some() {
+            SUSPECT_IDLE_MAX + SUSPECT_ROUNDS * time
+        } else {
+            IDLE_MAX
+        };
+        self.idle.min(self.age) > idle_max
     }
 
     /// Returns how long the requests of its source take. The recent counts of that fade during a
@@ -189,10 +183,35 @@ impl SourceCap {
         Some(self.rate * self.work_time()?)
     }
 
-    /// Reports whether it would need only a small part of a worker. It was a victim of the queue.
-    pub(super) fn is_small_user(&self) -> bool {
-        self.page_time()
-            .is_some_and(|time| self.rate * time < 0.5 && time < 1.0)
+    /// Reports whether they are usually long polls, and nothing suggests that this has changed.
+    pub(super) fn looks_like_polls(&self, own: &SourceTraffic) -> bool {
+        own.may_be_polls() && self.work_time().is_none() && !self.is_costlier(own, 0.0)
+    }
+
+    /// Reports whether they are late even now. Other nodes may have accepted that as a slowdown.
+    pub(super) fn is_late(&self, own: &SourceTraffic) -> bool {
+        let limit = own.base.map(late_after);
+        self.has_responses() && limit.is_some_and(|limit| self.saturation.time() > limit)
+    }
+
+    /// Reports whether they are slow, have done harm, and are not known to be a page.
+    pub(super) fn is_slow_suspect(&self) -> bool {
+        self.harmful.is_some() && !self.has_floor() && self.saturation.time() > SLOW
+    }
+
+    /// Reports whether their times under this cap vary as those of long polls do.
+    pub(super) fn is_irregular(&self) -> bool {
+        self.saturation.is_irregular()
+    }
+
+    /// Reports whether they take too long for a page even under this cap, at least at times.
+    pub(super) fn responds_slowly(&self) -> bool {
+        self.has_responses() && (self.is_irregular() || self.saturation.time() > PAGE_TIME_MAX)
+    }
+
+    /// Reports whether there were far more of them than usual when it was set.
+    pub(super) fn has_surged(&self, own: &SourceTraffic) -> bool {
+        is_far_above(self.rate * RECENT, own.usual.sent * RECENT)
     }
 
     /// Reports whether more slots have made them slower.
@@ -203,7 +222,7 @@ impl SourceCap {
     /// Lets these `seconds` pass. `page_time` is how long the witnesses take, if that is known.
     pub(super) fn advance(&mut self, own: &SourceTraffic, page_time: Option<f32>, seconds: f32) {
         // The policy may steer the pages around the queue of a suspect, so they cannot clear it.
-        let page_time = page_time.filter(|_| !self.is_flood() && self.harmful.is_none());
+        let page_time = page_time.filter(|_| !self.is_flood && self.harmful.is_none());
         if self.rate == 0.0 {
             self.rate = (own.recent.sent / RECENT).max(own.usual.sent);
         }
@@ -248,14 +267,17 @@ impl SourceCap {
     /// Raises it to one slot, because the pages are late anyway. A flood gets only a quarter, since
     /// one of its requests can take half of a small backend.
     pub(super) fn reopen(&mut self) {
-        self.resize(self.size.max(if self.is_flood() { 0.25 } else { 1.0 }));
+        self.resize(self.size.max(if self.is_flood { 0.25 } else { 1.0 }));
     }
 
     /// Sets its first size after a drain, which is at most half of what has done harm.
     pub(super) fn open(&mut self, size: f32, least: f32) {
         let half = self.harmful.map_or(f32::MAX, |harmful| harmful / 2.0);
         self.resize(size.min(half.max(least)).max(CAP_MIN));
-        if !self.is_flood() {
+        if self.is_flood {
+            // No cut has ended its harm, so that began far below the load that was blamed.
+            self.harmful = self.harmful.map(|load| (load / 2.0).max(load.min(2.0)));
+        } else {
             self.credit = 0.0;
         }
     }
@@ -277,7 +299,7 @@ impl SourceCap {
         let distance = self
             .harmful
             .map_or(f32::MAX, |harmful| (self.size / harmful - 1.0).abs());
-        let step_min = if self.is_flood() || self.is_slow_work() {
+        let step_min = if self.is_flood || self.is_slow_work() {
             0.05
         } else {
             0.15
@@ -286,7 +308,7 @@ impl SourceCap {
     }
 
     fn useful_share(&self) -> Option<f32> {
-        let is_telling = self.size > 1.0 && (self.is_flood() || !self.saturation.is_irregular());
+        let is_telling = self.size > 1.0 && (self.is_flood || !self.is_irregular());
         self.saturation.useful_share().filter(|_| is_telling)
     }
 }

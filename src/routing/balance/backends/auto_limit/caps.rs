@@ -128,7 +128,9 @@ impl SourceCaps {
         sources: &Sources,
         witnesses: &Witnesses,
         proven: BTreeSet<LoadSource>,
+        is_young: bool,
     ) {
+        let quickest = witnesses.pace(sources).map_or(0.0, |pace| pace.time);
         self.proven = proven;
         self.cuts = 0;
         self.since_cut = 0.0;
@@ -136,7 +138,13 @@ impl SourceCaps {
             let own = sources.get(*source);
             let load = own.usual_load(0.0);
             if witnesses.contains(*source) && own.recent.prompt > 0.3 {
-                cap.open((2.0 * load).clamp(2.0, 4.0), 1.0);
+                // A slow witness may be the flood, which would fill a small backend at once.
+                let is_unknown = is_young && !own.is_page();
+                let is_doubtful = own
+                    .base
+                    .is_some_and(|base| base > 1.0 && (is_unknown || base > 2.0 * quickest));
+                let size = (2.0 * load).clamp(2.0, 4.0);
+                cap.open(if is_doubtful { 1.0 } else { size }, 1.0);
             } else {
                 cap.open(load.clamp(0.25, 1.0), 0.0);
             }
@@ -195,8 +203,7 @@ impl SourceCaps {
         self.caps.retain(|source, cap| {
             let (own, is_client) = (sources.get(*source), source.client().is_some());
             let is_suspect = is_cutting && own.may_be_polls() && own.load() > 2.0;
-            let is_over = cap.is_over(is_client && cap.size() > 2.0) && !is_suspect;
-            !(is_over || is_client && cap.is_small_user())
+            is_suspect || !cap.is_over(is_client && cap.size() > 2.0)
         });
         self.proven.retain(|source| self.caps.contains_key(source));
         // Each node decides by itself, so their caps would drift apart.
@@ -204,6 +211,10 @@ impl SourceCaps {
             for (source, cap) in &mut self.caps {
                 cap.raise_to(peers.cap(*source).unwrap_or(0.0) / 1.5);
             }
+        }
+        // A client with a few slow requests on each node would stand out on only some of them.
+        for (client, size) in peers.held_clients() {
+            self.insert(client, SourceCap::new(size, sources.stands_out(client)));
         }
         if self.caps.values().any(SourceCap::is_held) || peers.hold_any() {
             for (source, own) in sources.iter() {
@@ -214,15 +225,29 @@ impl SourceCaps {
         }
     }
 
-    /// Lets the [`demand`] of the sources decide which is the flood, while the node `is_young`.
-    pub(super) fn judge_demand(&mut self, sources: &Sources, is_young: bool) {
-        if !is_young {
-            return self.caps.values_mut().for_each(SourceCap::adopt_demand);
+    /// Lets the [`demand`] of the sources decide which is the flood.
+    pub(super) fn judge_demand(&mut self, sources: &Sources) {
+        let mut verdicts = demand::find_flood(sources, self);
+        verdicts.extend(demand::find_polls(sources, self).map(|source| (source, false)));
+        for (source, is_flood) in verdicts {
+            match self.caps.get_mut(&source) {
+                Some(cap) if is_flood => {
+                    cap.mark_flood();
+                    cap.set_floor(0.0);
+                }
+                Some(cap) => cap.clear_flood(),
+                None => {}
+            }
         }
-        let verdicts = demand::find_flood(sources, self);
-        for (source, cap) in &mut self.caps {
-            cap.set_flood_by_demand(verdicts.get(source).copied());
-        }
+    }
+
+    /// Reports whether most requests in flight are the backlog of a client that is held back.
+    pub(super) fn has_client_backlog(&self, sources: &Sources) -> bool {
+        let total: f32 = sources.all().map(|own| own.all.in_flight).sum();
+        sources.clients().any(|own| {
+            own.all.backlog > total.max(8.0) / 2.0
+                && self.get(own.source()).is_some_and(|cap| cap.size() <= 1.0)
+        })
     }
 
     /// Reserves the usual load for each witness that has been as quick as usual.
@@ -242,7 +267,7 @@ impl SourceCaps {
                 && !cap.has_floor()
                 && !(is_young && cap.is_flood())
                 && (!own.may_be_polls() || own.is_quick_page())
-                && (own.recent.prompt > 0.5 && own.recent.late_share() < 0.4
+                && (own.recent.prompt > 0.5 && own.recent.late_share() < 0.4 && !cap.is_late(own)
                     || self.proven.contains(&own.source()))
             {
                 let load = own.usual_load(0.0);
@@ -293,6 +318,9 @@ impl SourceCaps {
                 continue;
             }
             self.cuts = 0;
+            if is_calm && is_unchanged(cap, &own) {
+                cap.clear_blame();
+            }
             // A raise shows nothing while older requests keep it from taking effect.
             let has_backlog = own.all.in_flight > cap.size() + 1.5;
             let must_wait = if cap.is_flood() {
@@ -431,6 +459,14 @@ impl SourceCaps {
                     .and_modify(SourceCap::clear_blame);
             }
         }
+        let are_polls = |other: &Suspect| {
+            let own = sources.get(other.source);
+            self.get(other.source)
+                .is_some_and(|cap| cap.looks_like_polls(&own))
+        };
+        if self.cuts == 0 && !(floods.is_empty() && others.iter().all(are_polls)) {
+            others.retain(|other| !are_polls(other));
+        }
         keep_largest(&mut others, 0.7);
         floods.extend(others);
         floods
@@ -455,12 +491,19 @@ fn has_turned_costly(cap: &SourceCap, own: &SourceTraffic, delay: f32) -> bool {
     is_known && !cap.has_floor() && cap.has_responses() && cap.is_costlier(own, 2.0 * delay)
 }
 
+/// Reports whether a source is a quick page as usual, or long polls far below their usual load.
+fn is_unchanged(cap: &SourceCap, own: &SourceTraffic) -> bool {
+    let is_page = own.is_page() && own.usual.mean_time() < QUICK && own.is_as_quick_as_usual();
+    let are_polls = cap.work_time().is_none() && cap.size() < own.usual_load(0.0) / 2.0;
+    !cap.is_flood() && (is_page && !own.is_surging() || are_polls)
+}
+
 /// Reports whether the requests of a source are late by themselves, while the pages are prompt.
 fn is_slower(own: &SourceTraffic) -> bool {
     own.recent.late_share() > 0.8
         && own.recent.late > 1.5
         && own.all.backlog < 0.5
-        && own.tolerance.late < 0.3
+        && own.tolerance.late.max(own.usual.late_share()) < 0.3
         && own.base.is_some_and(|base| own.time() > late_after(base))
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::caps::SourceCaps;
-use super::sources::{LoadSource, RECENT, Sources};
+use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, Sources};
 
 /// A source is the flood if it has over this share of all demand.
 const FLOOD_SHARE: f32 = 0.55;
@@ -46,6 +46,23 @@ pub(super) fn find_flood(sources: &Sources, caps: &SourceCaps) -> BTreeMap<LoadS
     demands
         .into_iter()
         .filter(|(_, demand)| is_flood(*demand) || *demand < VICTIM_SHARE * total)
-        .map(|(source, demand)| (source, is_flood(demand)))
+        .map(|(source, demand)| {
+            // It has been prompt at this rate, however much of the work it is.
+            let is_quick = sources.get(source).is_quick_page();
+            (source, is_flood(demand) && !is_quick)
+        })
         .collect()
+}
+
+/// Returns the URL classes that have turned out to be long polls. The first of those to respond are
+/// quick, and may have passed for the work of a flood.
+pub(super) fn find_polls(sources: &Sources, caps: &SourceCaps) -> impl Iterator<Item = LoadSource> {
+    let polls = caps.iter().filter(|(source, cap)| {
+        let own = sources.get(*source);
+        own.client.is_none()
+            && cap.is_irregular()
+            && own.time() > PAGE_TIME_MAX
+            && !own.is_surging()
+    });
+    polls.map(|(source, _)| source)
 }

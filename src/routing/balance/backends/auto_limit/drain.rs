@@ -15,7 +15,7 @@ use super::sources::{LoadSource, SourceTraffic, Sources};
 use super::witnesses::{WitnessPace, Witnesses};
 
 /// A drain ends after this time, or after the second without a response.
-const DRAIN_MAX: f32 = 180.0;
+pub(super) const DRAIN_MAX: f32 = 180.0;
 const SILENCE_MAX: f32 = 15.0;
 
 /// If no probe has been sent for this long, the clients with caps may be the only ones.
@@ -98,6 +98,11 @@ impl BacklogDrain {
             Some(probes) => recent.max(least.min(2.0 * probes)).min(3.0 * probes + 0.5),
             None => recent.max(least),
         }
+    }
+
+    /// Returns the least delay of the probes that have missed the backlog.
+    pub(super) fn probe_delay(&self) -> Option<f32> {
+        self.probes.least_delay
     }
 
     /// Returns the witnesses whose last probes were prompt, so that they cannot have turned costly.

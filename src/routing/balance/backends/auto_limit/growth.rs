@@ -17,7 +17,10 @@ const SLOW_ROUND_MAX: f32 = 12.0;
 /// Witnesses do so if it takes longer than this to hear from one.
 const SLOW_PACE: f32 = 1.5;
 
-/// The largest raises, as shares of the size, once its own requests or the pages are slower.
+/// The largest raise, as a share of the size, for a slow flood beyond the size that has done harm.
+const HARMFUL_STEP: f32 = 0.4;
+
+/// The largest raises once its own requests or the pages are slower.
 const SATURATED_STEP: f32 = 0.05;
 const SHORT_QUEUE_STEP: f32 = 0.1;
 
@@ -86,7 +89,10 @@ impl<'a> CapGrowth<'a> {
             let pace = self.pace.filter(|_| !is_own_witness);
             let delay_max = delay_max.max(pace.map_or(0.0, |pace| pace.time));
             let to_one_slot = (1.0 / size - 1.0).min(1.0);
-            Some((delay_max / time).clamp(0.25, 1.0).max(to_one_slot))
+            let is_risky =
+                cap.is_flood() && time > 0.5 && cap.harmful().is_some_and(|load| size > load);
+            let largest = if is_risky { HARMFUL_STEP } else { 1.0 };
+            Some((delay_max / time).clamp(0.25, largest).max(to_one_slot))
         }
     }
 
@@ -123,11 +129,14 @@ fn is_page(cap: &SourceCap) -> bool {
 
 /// Reports whether nothing suggests that the requests of a source are long polls.
 fn is_work(cap: &SourceCap, own: &SourceTraffic) -> bool {
-    cap.is_flood() || cap.work_time().is_some() || !own.may_be_polls() || cap.is_costlier(own, 0.0)
+    cap.is_flood() || !cap.looks_like_polls(own)
 }
 
 /// Reports whether a witness has become slower, although it is not late yet.
 fn is_in_short_queue(own: &SourceTraffic) -> bool {
     let times = own.recent.typical_time().zip(own.base);
-    times.is_some_and(|(time, base)| time > 1.5 * base + 0.05)
+    times.is_some_and(|(time, base)| {
+        let is_from_backlog = time > late_after(base) && own.recent.late_share() < 0.3;
+        time > 1.5 * base + 0.05 && !is_from_backlog
+    })
 }

@@ -108,11 +108,6 @@ impl AutoLimit {
         }
     }
 
-    pub(super) fn is_draining(&self, now_micros: u64) -> bool {
-        let status = self.status(now_micros);
-        status.is_some_and(|status| status.phase == LimitPhase::Draining)
-    }
-
     #[inline]
     pub(super) fn watch(&self) -> &Arc<ResponseWatch> {
         &self.watch
@@ -141,8 +136,10 @@ pub(super) fn needed_worker(group: &Group, class: UrlClass, is_served: bool, mic
         && !group.history().is_cache_hit(class, micros)
 }
 
+/// Reports whether one backend of a group can have a long queue while another is idle.
 fn has_affinity(group: &Group) -> bool {
-    group.sessions().are_kept() || group.needs_key() || group.is_failover()
+    group.backends().len() > 1
+        && (group.sessions().are_kept() || group.needs_key() || group.is_failover())
 }
 
 impl Group {

@@ -62,7 +62,7 @@ impl PeerReports {
                     new: RequestCounts::from_report(std::mem::take(&mut flow.new)),
                     in_flight: flow.in_flight as f32 / REPORT_SCALE,
                     backlog: flow.backlog as f32 / REPORT_SCALE,
-                    uploads: 0.0,
+                    parked: 0.0,
                 });
             *sums.usual.entry(flow_id(flow)).or_default() += RequestCounts::from_report(flow.usual);
         }
@@ -83,6 +83,15 @@ impl PeerReports {
         let mut sizes: Vec<_> = caps.map(|flow| flow.cap).collect();
         sizes.sort_unstable();
         Some(*sizes.get(sizes.len() / 2)? as f32 / REPORT_SCALE)
+    }
+
+    /// Returns the clients whose requests wait on another node, with the sizes of their caps.
+    pub(super) fn held_clients(&self) -> impl Iterator<Item = (LoadSource, f32)> {
+        let held = self.flows().filter(|flow| flow.is_held);
+        held.filter_map(|flow| {
+            let client = LoadSource::Client(flow.client?);
+            Some((client, self.cap(client)?))
+        })
     }
 
     pub(super) fn hold_any(&self) -> bool {

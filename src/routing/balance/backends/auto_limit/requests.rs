@@ -11,6 +11,10 @@ const ABANDONED_MAX: usize = 1024;
 /// An upload that takes longer does not use up the cap of a page.
 const SLOW_UPLOAD: f64 = 0.5;
 
+/// With affinity, one late request of a URL class is parked in this time, even if none has
+/// overtaken it. Otherwise a slow backend would soon have all slots.
+const PARKING_INTERVAL: f64 = 3.0;
+
 /// The number by which all nodes and processes know a URL class.
 pub(super) type UrlId = u32;
 
@@ -32,8 +36,9 @@ pub(super) struct FlowSample {
     pub(super) in_flight: f32,
     /// Those of them that were sent before the current drain.
     pub(super) backlog: f32,
-    /// The slow uploads among the others; only known for this node.
-    pub(super) uploads: f32,
+    /// Those of the others that need not use up the cap of a page: slow uploads, and with affinity
+    /// the requests that are stuck at one backend. Only known for this node.
+    pub(super) parked: f32,
 }
 
 #[derive(Default)]
@@ -45,6 +50,10 @@ pub(super) struct SentRequests {
     /// The newest request from before the last drain. It and the earlier ones are not judged.
     backlog_end: u64,
     new: BTreeMap<FlowId, RequestCounts>,
+    /// The newest request of each URL class that has been prompt since the last review.
+    newest_prompt: BTreeMap<UrlId, u64>,
+    /// When one that was not overtaken was last parked.
+    last_parked: BTreeMap<UrlId, f64>,
 }
 
 struct SentRequest {
@@ -59,6 +68,8 @@ struct SentRequest {
     /// Until when its time has been counted.
     counted: f64,
     is_late: bool,
+    /// True if it seems to wait for one backend, while the others have room.
+    is_stuck: bool,
 }
 
 impl FlowId {
@@ -75,7 +86,7 @@ impl FlowSample {
         self.new += other.new;
         self.in_flight += other.in_flight;
         self.backlog += other.backlog;
-        self.uploads += other.uploads;
+        self.parked += other.parked;
     }
 }
 
@@ -92,6 +103,7 @@ impl SentRequests {
             awaited: Some(now),
             counted: now,
             is_late: false,
+            is_stuck: false,
         };
         self.requests.insert(self.newest, request);
         self.newest
@@ -142,6 +154,8 @@ impl SentRequests {
             request.count_as_late(counts);
         } else {
             counts.prompt += request.weight;
+            let newest = self.newest_prompt.entry(request.flow.url).or_default();
+            *newest = number.max(*newest);
         }
     }
 
@@ -150,9 +164,28 @@ impl SentRequests {
         self.backlog_end = self.newest;
     }
 
+    /// Finds the requests that are stuck at one backend of a group with affinity.
+    pub(super) fn find_stuck(&mut self, now: f64) {
+        self.last_parked
+            .retain(|_, time| (*time..*time + PARKING_INTERVAL).contains(&now));
+        for (&number, request) in self.requests.range_mut(self.backlog_end + 1..) {
+            let url = request.flow.url;
+            request.is_stuck |= self.newest_prompt.get(&url) > Some(&number);
+            if request.is_late
+                && !request.is_stuck
+                && f64::from(request.waited(now)) > PARKING_INTERVAL
+                && !self.last_parked.contains_key(&url)
+            {
+                self.last_parked.insert(url, now);
+                request.is_stuck = true;
+            }
+        }
+    }
+
     /// Returns what has happened since the last call. A drain leaves uploads out, because a client
     /// could otherwise prolong it, or take the place of a probe.
     pub(super) fn review(&mut self, is_draining: bool, now: f64) -> BTreeMap<FlowId, FlowSample> {
+        self.newest_prompt.clear();
         let mut flows = BTreeMap::<FlowId, FlowSample>::new();
         for (flow, new) in std::mem::take(&mut self.new) {
             flows.entry(flow).or_default().new = new;
@@ -166,8 +199,8 @@ impl SentRequests {
             flow.in_flight += request.weight;
             if number <= self.backlog_end {
                 flow.backlog += request.weight;
-            } else if request.is_slow_upload(now) {
-                flow.uploads += request.weight;
+            } else if request.is_slow_upload(now) || request.is_late && request.is_stuck {
+                flow.parked += request.weight;
             } else if !request.is_late
                 && request
                     .base

@@ -27,6 +27,9 @@ const SLOWER: f32 = 1.5;
 const JITTER_MAX: f32 = 0.5;
 const JITTER_RESPONSES: f32 = 12.0;
 
+/// A response belongs to the backlog if its request is this much older than the end of that.
+const STRAGGLER_AGE: f32 = 15.0;
+
 /// The typical times of a source since its backlog has gone. Unlike its recent counts, they do not
 /// fade while it pauses.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -37,6 +40,9 @@ pub(super) struct CapSaturation {
     latest: f32,
     #[serde(default)]
     jitter: f32,
+    /// The time since its backlog has gone.
+    #[serde(default)]
+    age: f32,
 }
 
 impl CapSaturation {
@@ -56,14 +62,16 @@ impl CapSaturation {
             let time = requests.new.typical_time().unwrap_or(self.latest);
             *self = CapSaturation {
                 had_backlog: has_backlog,
-                responses: 0.0,
                 unloaded: time,
                 latest: time,
-                jitter: 0.0,
+                ..CapSaturation::default()
             };
             return;
         }
-        self.add_responses(requests.new, size);
+        self.age += seconds;
+        if requests.new.typical_time() < Some(self.age + STRAGGLER_AGE) {
+            self.add_responses(requests.new, size);
+        }
         let lag = if self.latest > self.unloaded {
             RISE_LAG
         } else {
@@ -139,7 +147,7 @@ mod tests {
             new: RequestCounts::steady(1.0, time, 0.0),
             in_flight: 8.0,
             backlog,
-            uploads: 0.0,
+            parked: 0.0,
         };
         for _ in 0..40 {
             saturation.record(requests, 8.0, page_time, 0.25);
@@ -167,6 +175,20 @@ mod tests {
             }
             assert_eq!(saturation.regular_time(3.0).is_some(), is_regular);
         }
+    }
+
+    /// It made a page look as irregular as long polls, so that it could not become a witness.
+    #[test]
+    fn straggler_from_the_backlog_is_ignored() {
+        let mut saturation = CapSaturation::default();
+        for time in [2.0, 80.0, 2.0, 2.0] {
+            let requests = FlowSample {
+                new: RequestCounts::steady(1.0, time, 0.0),
+                ..FlowSample::default()
+            };
+            saturation.record(requests, 1.0, None, 2.0);
+        }
+        assert!(saturation.regular_time(3.0).is_some_and(|time| time < 2.1));
     }
 
     #[test]

@@ -31,7 +31,8 @@ pub(super) struct StartupQueue {
 }
 
 /// The requests that heavy clients have in flight. They also show a queue at a single backend,
-/// where most responses of a URL class stay prompt. Beside a late page, all requests count.
+/// where most responses of a URL class stay prompt. All requests count beside a late page, or
+/// beside several URL classes that lose users.
 #[derive(Default)]
 struct Pile {
     /// The time in this period, and its requests that may be victims.
@@ -68,7 +69,9 @@ impl StartupQueue {
         let has_quick_page = sources.all().any(is_working_page);
         let is_watched = !is_mature || pile.size.is_some();
         if is_watched && caps.is_empty() && (has_affinity || !has_quick_page) {
-            let counts_urls = has_late_page && sources.all().any(|own| !own.has_settled());
+            let losing = sources.all().filter(|own| own.has_lost_clients());
+            let has_victims = has_late_page || losing.filter(|own| may_be_victim(own)).count() > 1;
+            let counts_urls = has_victims && sources.all().any(|own| !own.has_settled());
             self.pile = pile.after(sources, counts_urls, seconds);
         }
         if has_quick_page {
@@ -150,6 +153,8 @@ impl Pile {
             .filter(|own| counts_urls || own.client.is_some())
             .filter(|own| own.recent.late + own.recent.lost > own.recent.sent / 4.0);
         let size: f32 = waiting.map(|own| own.all.in_flight).sum();
+        // Any client that becomes heavy by chance would exceed an empty pile.
+        self.size = self.size.filter(|least| *least > 0.0);
         Pile {
             size: Some(self.size.map_or(size, |least| least.min(size))),
             periods: self.periods + 1,

@@ -12,9 +12,9 @@ use super::LimitStatus;
 use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
-use super::drain::{BacklogDrain, Conclusion};
+use super::drain::{BacklogDrain, Conclusion, DRAIN_MAX};
 use super::peers::PeerReports;
-use super::requests::{FlowId, SentRequests, UrlId};
+use super::requests::{FlowId, SentRequests, UrlId, late_after};
 use super::slowdowns::Slowdowns;
 use super::sources::{LoadSource, SourceTraffic, Sources};
 use super::traffic::{CountedFlows, NodeFlows};
@@ -34,8 +34,10 @@ const LOSSES_MAX: f32 = 60.0;
 /// With caps, it starts after an outage of this length.
 const OUTAGE_MAX: f32 = 4.0;
 
-/// For this long after a limit that has helped, an outage needs no further evidence.
+/// For this long after a limit that has helped, an outage needs no further evidence, and neither
+/// does a delay of the second length.
 const QUEUE_MEMORY: f64 = 120.0;
+const RETURNING_DELAY: f32 = 5.0;
 
 /// A flood gets a cap before clients are lost if the pages are delayed by this time, or if its own
 /// requests take as long and any delay has lasted for [`LASTING_DELAY`].
@@ -184,6 +186,8 @@ impl LimitState {
             .caps
             .iter()
             .filter(|(_, cap)| cap.is_held() || self.drain.is_some());
+        let witnesses = self.witnesses.traffic(&self.sources);
+        let usual = witnesses.filter_map(|own| own.usual.typical_time());
         self.is_active().then(|| LimitStatus {
             phase: if self.drain.is_some() {
                 LimitPhase::Draining
@@ -191,11 +195,7 @@ impl LimitState {
                 LimitPhase::Limiting
             },
             size: held.map(|(_, cap)| cap.size()).sum::<f32>().ceil() as u32,
-            usual: duration(
-                self.witnesses
-                    .pace(&self.sources)
-                    .map_or(0.0, |pace| pace.time),
-            ),
+            usual: duration(usual.reduce(f32::min).unwrap_or(0.0)),
             delay: duration(self.last.delay),
             patience: None,
         })
@@ -312,6 +312,9 @@ impl LimitState {
         let seconds = (self.now - self.reviewed) as f32;
         self.reviewed = self.now;
         self.peers.expire(self.now);
+        if self.group.has_affinity {
+            self.requests.find_stuck(self.now);
+        }
         let local = NodeFlows {
             samples: self.requests.review(self.drain.is_some(), self.now),
             usual: self.usual.per_second(),
@@ -382,9 +385,12 @@ impl LimitState {
         let total = cap.slots();
         let own = self.sources.get(source);
         let mut elsewhere = own.all.in_flight - own.local.in_flight;
+        let is_witness = !cap.is_flood() && self.witnesses.contains(source);
+        let may_park = is_witness && source.client().is_none() && !self.may_park_work(cap, &own);
+        let parked = if may_park { own.local.parked } else { 0.0 };
         let exempt = if self.drain.is_some() {
             elsewhere -= own.all.backlog - own.local.backlog;
-            counted.saturating_sub((own.local.in_flight - own.local.backlog) as u32)
+            counted.saturating_sub((own.local.in_flight - own.local.backlog - parked) as u32)
         } else if self.group.has_fixed_limit {
             counted.saturating_sub(own.local.in_flight as u32)
         } else {
@@ -393,13 +399,9 @@ impl LimitState {
                 .clients()
                 .filter(|client| source == LoadSource::Url(client.url));
             let mut exempt: f32 = clients.map(|client| client.local.in_flight).sum();
-            // A backlog at one backend must not keep a page from the others, and neither must
-            // clients that upload slowly.
-            if !cap.is_flood() && self.witnesses.contains(source) && own.is_page() {
-                exempt += own.local.backlog;
-                if source.client().is_none() {
-                    exempt += own.local.uploads;
-                }
+            // A backlog at one backend must not keep a page from the others.
+            if is_witness && (own.is_page() || self.group.has_affinity) {
+                exempt += own.local.backlog + parked;
                 elsewhere -= own.all.backlog - own.local.backlog;
             }
             counted.min(exempt as u32)
@@ -410,6 +412,13 @@ impl LimitState {
             0 => 0,
             slots => slots.saturating_add(exempt),
         }
+    }
+
+    /// Reports whether the requests of a source may be stuck because they have turned costly.
+    fn may_park_work(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
+        let times = own.base.zip(own.usual.typical_time());
+        let has_slowed = times.is_some_and(|(base, usual)| base > 2.0 * late_after(usual));
+        self.group.has_affinity && (has_slowed || cap.is_slow_suspect())
     }
 
     /// Reports whether a source stands out, waits in the queue of other pages, and has this `share`
@@ -451,9 +460,17 @@ impl LimitState {
         } else {
             let had_queue = self.last.queued.is_some() && self.witnesses.has_late_url();
             outage > FIRST_OUTAGE_MAX && (had_queue || self.has_suspect(0.2))
+                || had_queue && self.has_long_delay()
                 || self.witnesses.has_growing_queue(self.group.has_affinity)
                 || self.witnesses.losses_for() > LOSSES_MAX
         }
+    }
+
+    /// Reports whether the pages are far behind, and none of them is served promptly.
+    fn has_long_delay(&self) -> bool {
+        let mut pages = self.sources.all().filter(|own| own.is_page());
+        matches!(self.witnesses.verdict(), PageVerdict::Delayed(delay) if delay > RETURNING_DELAY)
+            && !pages.any(|own| own.does_prompt_work() && own.recent.late_share() < 0.2)
     }
 
     fn begin_drain(&mut self) {
@@ -480,20 +497,25 @@ impl LimitState {
             Some(Conclusion::Queue) => {
                 self.last.queued = Some(self.now);
                 self.witnesses.admit_doubtful();
-                self.caps
-                    .open(&self.sources, &self.witnesses, drain.proven());
+                self.open_caps(drain.proven());
                 self.witnesses.start_over();
             }
             Some(Conclusion::QueueAndSlowdown(delay)) => {
                 self.slowdowns
                     .accept_probes(self.witnesses.traffic(&self.sources), delay);
                 self.witnesses.admit_doubtful();
-                self.caps
-                    .open(&self.sources, &self.witnesses, BTreeSet::new());
+                self.open_caps(BTreeSet::new());
+                self.last.queued = None;
                 self.begin_slowdown();
             }
             Some(Conclusion::Slowdown) => self.accept_slowdown(&drain),
         }
+    }
+
+    fn open_caps(&mut self, proven: BTreeSet<LoadSource>) {
+        let is_young = self.usual.is_young();
+        self.caps
+            .open(&self.sources, &self.witnesses, proven, is_young);
     }
 
     fn accept_slowdown(&mut self, drain: &BacklogDrain) {
@@ -511,17 +533,18 @@ impl LimitState {
                 .sources
                 .get(single)
                 .usual_load(delay.min(1.5 * self.last.delay));
-            self.caps
-                .open(&self.sources, &self.witnesses, BTreeSet::new());
+            self.open_caps(BTreeSet::new());
             self.caps.suspect(single, needed / 4.0);
         } else {
-            self.caps.release(&self.sources, &self.witnesses, delay);
+            // Backends that are full too would get a backlog of minutes from a larger estimate.
+            let least = drain.probe_delay().map_or(delay, |least| least.min(delay));
+            self.caps.release(&self.sources, &self.witnesses, least);
         }
+        self.last.queued = None;
         self.begin_slowdown();
     }
 
     fn begin_slowdown(&mut self) {
-        self.last.queued = None;
         self.slowdowns.apply(&mut self.sources, 0.0);
         self.requests.mark_backlog();
         self.witnesses.start_over();
@@ -536,7 +559,9 @@ impl LimitState {
             self.last.queued = Some(self.now);
         }
         self.caps.update(&self.sources, &self.peers);
-        self.caps.judge_demand(&self.sources, self.usual.is_young());
+        if self.usual.is_young() && !self.caps.is_empty() {
+            self.caps.judge_demand(&self.sources);
+        }
         self.caps.set_floors(
             &self.sources,
             &self.witnesses,
@@ -582,6 +607,13 @@ impl LimitState {
                 return;
             }
             self.last.delay = delay;
+        }
+        // No cut helps the pages that share the backend of that client.
+        if self.group.has_affinity
+            && self.now < self.last.drain_began + f64::from(DRAIN_MAX)
+            && self.caps.has_client_backlog(&self.sources)
+        {
+            return;
         }
         if !self.caps.cut(&self.sources, &self.witnesses, delay) {
             self.slowdowns

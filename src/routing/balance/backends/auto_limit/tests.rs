@@ -163,10 +163,10 @@ fn upload_counts_as_slow_until_it_is_complete() {
     let mut requests = SentRequests::default();
     let number = requests.send(PAGE, 1.0, Some(0.1), 0.0);
     requests.set_awaited(number, None);
-    let mut slow = |now| requests.review(false, now)[&PAGE].uploads as u32;
+    let mut slow = |now| requests.review(false, now)[&PAGE].parked as u32;
     assert_eq!([slow(0.25), slow(1.0)], [0, 1]);
     requests.set_awaited(number, Some(1.0));
-    assert_eq!(requests.review(false, 1.25)[&PAGE].uploads as u32, 0);
+    assert_eq!(requests.review(false, 1.25)[&PAGE].parked as u32, 0);
 }
 
 /// Each of ten nodes let one request of a costly URL pass, which doubled the time of a drain.
@@ -187,23 +187,43 @@ fn first_request_of_a_url_waits_for_the_cap_that_other_nodes_have_set() {
     assert_eq!(slots(&state), [None, Some(0), None]);
 }
 
-/// Users who repeated a request for a URL that hung got caps, which held back their other pages.
+/// Users who repeated their late requests got caps, and each cap made the next user stand out.
 #[test]
-fn user_with_a_few_late_requests_counts_for_its_url() {
-    for (in_flight, is_heavy) in [(3.0, false), (5.0, true)] {
+fn client_is_heavy_only_beside_users_with_far_fewer_requests() {
+    for (users, own, is_heavy) in [(3.0, 5.0, false), (3.0, 30.0, true), (0.1, 5.0, true)] {
         let mut node = NodeFlows::default();
-        for (client, in_flight) in [(None, 12.0), (Some(1), in_flight)] {
+        for (client, in_flight) in (0..).zip([own].into_iter().chain([users; 8])) {
             let sample = FlowSample {
-                new: RequestCounts::steady(in_flight / 3.0, 3.0, 1.0),
+                new: RequestCounts::steady(in_flight, 4.0, 1.0),
                 in_flight,
                 ..FlowSample::default()
             };
+            let client = Some(client);
             node.samples.insert(FlowId { client, ..PAGE }, sample);
         }
         let (mut flows, caps) = (CountedFlows::default(), SourceCaps::default());
-        flows.review(&node, &NodeFlows::default(), &caps, 1.0);
-        assert_eq!(flows.sources(&caps).clients().next().is_some(), is_heavy);
+        flows.review(&node, &NodeFlows::default(), &caps, 4.0);
+        let heavy = flows.sources(&caps).clients().count();
+        assert_eq!(heavy, usize::from(is_heavy), "{own} beside {users}");
     }
+}
+
+/// The requests at one backend kept all slots, so the users of the idle ones waited for minutes.
+#[test]
+fn late_requests_are_parked_one_by_one_until_a_newer_one_is_prompt() {
+    let mut requests = SentRequests::default();
+    for _ in 0..5 {
+        requests.send(PAGE, 1.0, Some(0.1), 0.0);
+    }
+    let parked = |requests: &mut SentRequests, now| {
+        requests.find_stuck(now);
+        requests.review(false, now)[&PAGE].parked as u32
+    };
+    let counts = [2.0, 4.0, 5.0, 7.5].map(|now| parked(&mut requests, now));
+    assert_eq!(counts, [0, 1, 1, 2]);
+    let number = requests.send(PAGE, 1.0, Some(0.1), 7.5);
+    requests.end(number, Some(0.1), 7.6);
+    assert_eq!(parked(&mut requests, 7.75), 5);
 }
 
 /// Prompt responses are not those of the backlog, so they do not prolong the drain.

@@ -17,13 +17,18 @@ const HEAVY_CLIENTS: usize = 4;
 /// A client does so once it has more requests in flight than this, or sends more in a second.
 const HEAVY_LOAD: f32 = 1.2;
 
-/// An ordinary user may have up to this many, by repeating requests that are late.
-const USER_LOAD_MAX: f32 = 3.5;
+/// The number of clients among which the busiest ordinary user is looked for.
+const BUSIEST_CLIENTS: usize = 64;
 
 #[derive(Default)]
 pub(super) struct CountedFlows {
     flows: BTreeMap<FlowId, CountedFlow>,
+    busiest: BusiestClients,
 }
+
+/// The recent requests of the busiest clients of this node.
+#[derive(Default)]
+struct BusiestClients(BTreeMap<u16, RequestCounts>);
 
 #[derive(Clone, Copy, Default)]
 struct CountedFlow {
@@ -75,6 +80,7 @@ impl CountedFlows {
             _ => id.shared(),
         };
         let kept = (-seconds / RECENT).exp();
+        self.busiest.record(&local.samples, kept);
         for (id, old) in std::mem::take(&mut self.flows) {
             if old.recent.sent + old.recent.busy + old.recent.responses > 0.001 {
                 let flow = self.flows.entry(counted(id)).or_default();
@@ -106,17 +112,12 @@ impl CountedFlows {
 
     pub(super) fn sources(&self, caps: &SourceCaps) -> Sources {
         let totals = self.by_url(CountedFlow::weight);
-        let busy = self.by_url(|flow| flow.recent.busy);
-        let sent = self.by_url(|flow| flow.recent.sent.max(flow.recent.ended));
-        let loads = self.flows.iter().filter_map(|(id, flow)| {
-            let url_time = busy[&id.url] / sent[&id.url].max(f32::EPSILON);
-            let load = flow.weight();
-            let is_ordinary = load < USER_LOAD_MAX && flow.recent.mean_time() < 2.0 * url_time;
-            let parts = if is_ordinary { 3.0 } else { 16.0 };
-            (load > totals[&id.url] / parts).then_some((*id, load))
-        });
+        let loads = self.flows.iter().map(|(id, flow)| (*id, flow.weight()));
+        let loads = loads.filter(|(id, load)| *load > totals[&id.url] / 16.0);
         let regulars = self.flows.iter().filter(|(_, flow)| flow.usual.sent > 0.0);
-        let mut heavy: BTreeSet<_> = heaviest(loads, HEAVY_LOAD).collect();
+        let mut heavy: BTreeSet<_> = heaviest(loads, HEAVY_LOAD)
+            .filter(|client| self.exceeds_users(*client))
+            .collect();
         heavy.extend(regulars.filter_map(|(id, _)| id.client));
         heavy.retain(|client| !self.is_proxy(*client));
         heavy.extend(caps.clients());
@@ -159,15 +160,15 @@ impl CountedFlows {
         flows.truncate(DEMAND_REPORTS_MAX);
         let reports = flows.into_iter().map(|(_, id, flow)| {
             let cap = caps.get(LoadSource::from(id));
-            // They must not use up the slots of a page on the other nodes.
+            // Parked requests must not use up the slots of a page on the other nodes.
             let is_page = id.client.is_none() && cap.is_some_and(|cap| !cap.is_flood());
-            let uploads = if is_page { flow.local.uploads } else { 0.0 };
+            let parked = if is_page { flow.local.parked } else { 0.0 };
             DemandReport {
                 url: id.url,
                 client: id.client,
                 is_held: cap.is_some_and(SourceCap::is_held_here),
                 cap: cap.map_or(0, |cap| (cap.size() * REPORT_SCALE) as u32),
-                in_flight: ((flow.local.in_flight - uploads) * REPORT_SCALE) as u32,
+                in_flight: ((flow.local.in_flight - parked) * REPORT_SCALE) as u32,
                 backlog: (flow.local.backlog * REPORT_SCALE) as u32,
                 new: std::mem::take(&mut flow.unreported).to_report(),
                 usual: flow.local_usual.to_report(),
@@ -182,6 +183,23 @@ impl CountedFlows {
             *urls.entry(id.url).or_default() += count(flow);
         }
         urls
+    }
+
+    /// Reports whether a client has far more requests than any ordinary user. On a site with few
+    /// users, or behind one slow backend, each of them has several.
+    fn exceeds_users(&self, client: u16) -> bool {
+        let flows = self
+            .flows
+            .iter()
+            .filter(|(id, _)| id.client == Some(client));
+        let in_flight: f32 = flows.clone().map(|(_, flow)| flow.all.in_flight).sum();
+        let recent: RequestCounts = flows.map(|(_, flow)| flow.recent).sum();
+        let load = recent.busy / RECENT;
+        let user_load = self.busiest.ordinary(|recent| recent.busy / RECENT);
+        let exceeds = |count: f32, user: f32| count > 2.0 * user + 3.0 * user.sqrt();
+        exceeds(recent.sent, self.busiest.ordinary(|recent| recent.sent))
+            || exceeds(in_flight.max(load) - 1.0, user_load)
+            || load > HEAVY_LOAD.max(4.0 * user_load)
     }
 
     /// Reports whether a client carries the requests of others: it is the only one, or usually
@@ -201,6 +219,31 @@ impl CountedFlows {
         let largest = rates.clone().fold(0.0, f32::max);
         let usual: f32 = rates.sum();
         others.max(all - usual) < all / 50.0 || usual - largest > all / 4.0
+    }
+}
+
+impl BusiestClients {
+    /// Adds the `new` requests, and keeps this share of the earlier ones.
+    fn record(&mut self, new: &BTreeMap<FlowId, FlowSample>, kept: f32) {
+        for recent in self.0.values_mut() {
+            *recent = *recent * kept;
+        }
+        for (id, flow) in new {
+            if let Some(client) = id.client {
+                *self.0.entry(client).or_default() += flow.new;
+            }
+        }
+        let size = |recent: &RequestCounts| recent.busy.max(recent.sent);
+        let mut clients: Vec<_> = std::mem::take(&mut self.0).into_iter().collect();
+        clients.sort_by(|(_, one), (_, other)| size(other).total_cmp(&size(one)));
+        self.0.extend(clients.into_iter().take(BUSIEST_CLIENTS));
+    }
+
+    /// Returns the largest `count` of any client, apart from as many as can be heavy.
+    fn ordinary(&self, count: impl Fn(&RequestCounts) -> f32) -> f32 {
+        let mut counts: Vec<_> = self.0.values().map(count).collect();
+        counts.sort_by(|one, other| other.total_cmp(one));
+        counts.get(HEAVY_CLIENTS).copied().unwrap_or(0.0)
     }
 }
 

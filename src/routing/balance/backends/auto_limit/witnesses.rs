@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
 use super::harm::Harm;
@@ -13,6 +14,9 @@ use super::startup::StartupQueue;
 
 /// The backends have stopped responding after this long without a late response.
 const SILENCE: f32 = 8.0;
+
+/// A shorter delay causes no cut unless clients give up. Busy backends have one all day.
+const HARMLESS_DELAY: f32 = 0.3;
 
 #[derive(Default)]
 pub(super) struct Witnesses {
@@ -204,6 +208,7 @@ impl Witnesses {
         seconds: f32,
     ) {
         self.record(sources, caps, has_affinity, seconds);
+        self.drop_unfit(sources, caps);
         let has_late_page = self.verdict != PageVerdict::Prompt;
         self.startup.review(
             sources,
@@ -214,14 +219,8 @@ impl Witnesses {
             seconds,
         );
         let counted = self.counted(caps);
-        let is_delayed = self.all.is_delayed() || counted.iter().any(|(_, harm)| harm.is_delayed());
-        self.verdict = if is_delayed {
-            PageVerdict::Delayed(self.delay(sources))
-        } else if self.all.is_prompt() && counted.iter().all(|(_, harm)| harm.is_prompt()) {
-            PageVerdict::Prompt
-        } else {
-            PageVerdict::Unclear
-        };
+        self.verdict = self.judge(sources, caps, &counted);
+        let is_delayed = matches!(self.verdict, PageVerdict::Delayed(_));
         let has_losses =
             self.all.loses_clients() || counted.iter().any(|(_, harm)| harm.loses_clients());
         // One of many URL classes has a few late requests in a row by chance.
@@ -305,6 +304,7 @@ impl Witnesses {
     ) -> bool {
         let is_needed = self.traffic(sources).all(|other| {
             caps.is_flood(other.source())
+                || is_too_slow(other, caps)
                 || other.base.is_none_or(|base| base > (1.5 * time).max(0.5))
         });
         is_needed && source.client().is_none() && self.witnesses.insert(source)
@@ -348,6 +348,49 @@ impl Witnesses {
     pub(super) fn forget_delay(&mut self) {
         self.all.forget_delay();
         self.urls.values_mut().for_each(Harm::forget_delay);
+    }
+
+    fn judge(
+        &self,
+        sources: &Sources,
+        caps: &SourceCaps,
+        counted: &[(LoadSource, Harm)],
+    ) -> PageVerdict {
+        let mut harms = counted.iter().map(|(_, harm)| *harm).chain([self.all]);
+        let delay = self.delay(sources);
+        let mut delayed = counted.iter().filter(|(_, harm)| harm.is_delayed());
+        let is_short = delay < HARMLESS_DELAY
+            && delayed.all(|(source, _)| sources.get(*source).delay() < 3.0 * HARMLESS_DELAY);
+        if is_short && !caps.is_empty() && self.losses_for == 0.0 {
+            PageVerdict::Prompt
+        } else if harms.clone().any(Harm::is_delayed) {
+            PageVerdict::Delayed(delay)
+        } else if harms.all(Harm::is_prompt) {
+            PageVerdict::Prompt
+        } else {
+            PageVerdict::Unclear
+        }
+    }
+
+    /// Drops floods and long polls, unless no better witness is left. A flood would confirm its own
+    /// cap, and long polls none.
+    fn drop_unfit(&mut self, sources: &Sources, caps: &SourceCaps) {
+        // A page at its usual rate may only look like a flood, and must be able to clear itself.
+        let is_flood = |source: &LoadSource| {
+            let own = sources.get(*source);
+            caps.get(*source)
+                .is_some_and(|cap| cap.is_flood() && (!own.is_page() || cap.has_surged(&own)))
+        };
+        if !self.witnesses.iter().all(is_flood) {
+            self.witnesses.retain(|source| !is_flood(source));
+        }
+        let has_page = self
+            .traffic(sources)
+            .any(|own| responds_like_page(own, caps) && !caps.is_flood(own.source()));
+        if has_page {
+            self.witnesses
+                .retain(|source| !is_too_slow(&sources.get(*source), caps));
+        }
     }
 
     /// Returns the sources that are late by about this `delay`, or the most telling of them.
@@ -462,7 +505,8 @@ impl Witnesses {
         let prompt = self.traffic(sources).filter(|own| {
             own.client.is_none()
                 && own.does_prompt_work()
-                && own.recent.prompt > 3.0
+                // Under a small cap, a slow page has few responses.
+                && own.recent.prompt * own.base.unwrap_or(0.0).clamp(1.0, 2.0) > 3.0
                 && own.recent.late_share() < 0.1
         });
         prompt.filter_map(|own| own.base).reduce(f32::min)
@@ -528,6 +572,22 @@ fn is_late_by_itself(own: &SourceTraffic, prompt_time: f32) -> bool {
     own.recent.late_share() > 0.4
         && own.recent.lost < own.recent.sent / 2.0
         && own.base.is_some_and(|base| prompt_time < 1.5 * base + 0.05)
+}
+
+/// Reports whether a source usually responds like a page, or has done so under its cap.
+fn responds_like_page(own: &SourceTraffic, caps: &SourceCaps) -> bool {
+    own.is_page()
+        || caps
+            .get(own.source())
+            .is_some_and(|cap| cap.page_time().is_some())
+}
+
+/// Reports whether a source with a cap takes too long to show a queue.
+fn is_too_slow(own: &SourceTraffic, caps: &SourceCaps) -> bool {
+    let cap = caps.get(own.source());
+    cap.is_some_and(SourceCap::responds_slowly)
+        && own.time() > PAGE_TIME_MAX
+        && !responds_like_page(own, caps)
 }
 
 /// Keeps the `candidates` that pass a `test`, unless none does.

@@ -12,8 +12,10 @@ use super::review::EVIDENCE_MILLIS;
 use super::trust::STEP;
 use crate::table::Group;
 
-/// A flood has this many times the usual rate of requests.
+/// A flood has this many times the usual rate of requests. It ends below the second factor, because
+/// the rate of a single second varies.
 const FLOOD_FACTOR: f32 = 3.0;
+const END_FACTOR: f32 = 2.0;
 
 /// The requests that one backend is sent.
 #[derive(Default)]
@@ -54,14 +56,7 @@ pub(super) fn find_floods(group: &Group) {
     for (detector, rate) in rates {
         let others_rise = (latest - rate.latest) / (usual - rate.usual).max(1.0);
         let rise = rate.latest / rate.usual;
-        let overdue_millis = detector.overdue.age(now);
-        let is_flooded = group.binds_requests()
-            && rise > FLOOD_FACTOR
-            && if detector.is_flooded() {
-                overdue_millis <= EVIDENCE_MILLIS
-            } else {
-                overdue_millis <= millis && rise > 2.0 * others_rise
-            };
+        let is_flooded = group.binds_requests() && detector.judge(rise, others_rise, now, millis);
         detector.is_flooded.store(is_flooded, Relaxed);
         if !is_flooded {
             detector.learn(rate.latest);
@@ -76,6 +71,16 @@ impl FloodDetector {
 
     pub(super) fn note_overdue_response(&self, now: MilliStamp) {
         self.overdue.set(now);
+    }
+
+    /// Reports whether the last `millis` show a flood. The rises are relative to the usual rates.
+    fn judge(&self, rise: f32, others_rise: f32, now: MilliStamp, millis: u32) -> bool {
+        let overdue_millis = self.overdue.age(now);
+        if self.is_flooded() {
+            rise > END_FACTOR && overdue_millis <= EVIDENCE_MILLIS
+        } else {
+            rise > FLOOD_FACTOR && rise > 2.0 * others_rise && overdue_millis <= millis
+        }
     }
 
     /// Returns the rate since the last call, if there were requests. `count` is their total.
@@ -107,5 +112,24 @@ impl FloodDetector {
         self.weighted_rate.set(0.0);
         self.weight.set(0.0);
         self.is_flooded.store(false, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The backend was ejected in such a second, and the flood took the next one down.
+    #[test]
+    fn flood_outlasts_a_second_with_fewer_requests() {
+        let detector = FloodDetector::default();
+        let now = MilliStamp::from_micros(60_000_000);
+        detector.note_overdue_response(now);
+        let verdicts = [2.8, 4.0, 2.8, 1.2].map(|rise| {
+            let is_flooded = detector.judge(rise, 1.0, now, 1000);
+            detector.is_flooded.store(is_flooded, Relaxed);
+            is_flooded
+        });
+        assert_eq!(verdicts, [false, true, true, false]);
     }
 }
