@@ -603,6 +603,9 @@ fn no_limit_is_left_a_minute_after_an_incident() {
         (SiteIncident::Burst, 52_148),
         (SiteIncident::Batch, 52_136),
         (SiteIncident::FloodMany, 81_051),
+        (SiteIncident::Crowd, 700_093),
+        (SiteIncident::Slower, 700_055),
+        (SiteIncident::Crowd, 900_051),
     ] {
         let site = GeneratedSite::new(&SiteDraws::new(seed), incident);
         let mut scenario = site.scenario(&scoreboard());

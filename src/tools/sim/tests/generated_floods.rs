@@ -212,7 +212,7 @@ fn generated_floods_do_not_crowd_out_the_pages() {
     let number = |name| Some(std::env::var(name).ok()?.parse::<u64>().unwrap());
     let surges = vec![
         25, 63, 187, 251, 402, 600, 22579, 30300, 30464, 50233, 50448, 70228, 101254, 112895,
-        116823, 117484, 124493, 124906, 126929, 331807, 906561, 908265, 189, 7224, 20155,
+        116823, 117484, 124493, 124906, 126929, 331807, 906561, 908265, 189, 7224, 20155, 800675,
     ];
     let mut report = String::new();
     for (onset, failed) in [
@@ -240,7 +240,7 @@ fn generated_floods_do_not_crowd_out_the_pages() {
         (
             Onset::RareAndCostly,
             vec![
-                1, 171, 7012, 7068, 7076, 7135, 7217, 12309, 31397, 12035, 200113,
+                1, 171, 7012, 7068, 7076, 7135, 7217, 12309, 31397, 12035, 200113, 700104,
             ],
         ),
         (Onset::SecondFlood, vec![1, 2, 3, 4]),
@@ -249,7 +249,7 @@ fn generated_floods_do_not_crowd_out_the_pages() {
             Onset::AfterStart,
             vec![
                 1, 128, 7025, 7042, 7136, 7556, 9218, 12446, 12549, 30045, 31344, 31835, 32102,
-                50110,
+                50110, 700178, 800475,
             ],
         ),
     ] {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::requests::late_after;
 use super::saturation::CapSaturation;
-use super::sources::{PAGE_TIME_MAX, RECENT, SourceTraffic, is_far_above};
+use super::sources::{PAGE_TIME_MAX, RECENT, SourceTraffic, is_far_above, with_margin};
 
 /// The smallest cap outside a drain. One below one leaves pauses between the requests.
 const CAP_MIN: f32 = 0.1;
@@ -22,6 +22,9 @@ const SUSPECT_ROUNDS: f32 = 10.0;
 
 /// A few requests that take longer than this can fill a small backend for many seconds.
 const SLOW: f32 = 1.5;
+
+/// Requests that take longer than this are too rare to show their harm at once.
+const VERY_SLOW: f32 = 4.0;
 
 /// A pause makes up for at most this much time of a request.
 const DEBT_MAX: f32 = 12.0;
@@ -109,6 +112,21 @@ impl SourceCap {
         self.floor = floor;
     }
 
+    /// Leaves a floor that protects nothing, so that it does not get a new one.
+    pub(super) fn lose_floor(&mut self) {
+        self.floor = f32::MIN_POSITIVE;
+    }
+
+    pub(super) fn has_lost_floor(&self) -> bool {
+        self.has_floor() && self.floor < CAP_MIN
+    }
+
+    /// Raises it to this `size`, and keeps cuts from taking that away.
+    pub(super) fn reserve(&mut self, size: f32) {
+        self.raise_to(size);
+        self.floor = self.floor.max(size);
+    }
+
     pub(super) fn is_smallest(&self) -> bool {
         self.size <= CAP_MIN
     }
@@ -133,7 +151,7 @@ impl SourceCap {
     /// A client that `is_heavy` is a suspect, because it may need just as much as there is.
     pub(super) fn is_over(&self, is_heavy: bool) -> bool {
         let time = self.saturation.time().min(DEBT_MAX);
-        let is_slow = time > 4.0 && !self.is_irregular();
+        let is_slow = time > VERY_SLOW && !self.is_irregular();
         let idle_max = if is_heavy || is_slow || self.is_flood || self.harmful.is_some() {
             SUSPECT_IDLE_MAX + SUSPECT_ROUNDS * time
         } else {
@@ -176,6 +194,24 @@ impl SourceCap {
     pub(super) fn page_time(&self) -> Option<f32> {
         let time = self.saturation.regular_time(3.0);
         time.filter(|time| PAGE_TIMES.contains(time))
+    }
+
+    /// Returns that time with a margin for chance. If it were too short, the page would stay late.
+    pub(super) fn safe_page_time(&self) -> Option<f32> {
+        Some(with_margin(self.page_time()?, self.saturation.responses()))
+    }
+
+    /// Reports whether they take their usual time again, whatever slowdown has been accepted.
+    pub(super) fn has_usual_time(&self, own: &SourceTraffic) -> bool {
+        self.saturation.time() < 1.5 * own.usual.mean_time() + 0.05
+    }
+
+    /// Reports whether a few very slow requests have yet to show what its last raise does.
+    pub(super) fn has_untried_slot(&self, own: &SourceTraffic) -> bool {
+        self.size > 1.0
+            && self.size < 4.0
+            && self.request_time(own) > VERY_SLOW
+            && own.all.in_flight < self.size - 0.5
     }
 
     /// Returns how many workers all of its requests would keep busy.
@@ -288,10 +324,27 @@ impl SourceCap {
         if is_first || self.harmful.is_none() {
             self.harmful = Some(load);
         }
-        // With one slot, only long pauses make a difference.
-        let share = if load <= 1.0 { share.min(0.35) } else { share };
+        // With one slot, only long pauses make a difference. Slow requests make room only slowly.
+        let share = if load <= 1.0 {
+            share.min(0.35)
+        } else if self.is_flood && self.saturation.time() > 2.0 * SLOW {
+            share.min(0.5)
+        } else {
+            share
+        };
         let share = share.min(self.useful_share().unwrap_or(1.0));
         self.resize((load * share).max(CAP_MIN).max(self.floor.min(self.size)));
+    }
+
+    /// Cuts a flood whose requests wait in a long queue, while the policy steers the pages past it.
+    pub(super) fn shrink_if_saturated(&mut self) {
+        let is_queued = self.saturation.time() > VERY_SLOW
+            && !self.is_irregular()
+            && self.useful_share().is_some_and(|share| share < 0.6);
+        if self.is_flood && is_queued && self.size > 4.0 && self.age > 10.0 {
+            self.harmful = Some(self.size);
+            self.resize(0.7 * self.size);
+        }
     }
 
     /// Doubles, but grows slowly near the size that last did harm, as in CUBIC (RFC 9438).

@@ -25,7 +25,7 @@ const FLOOD_CUTS: usize = 3;
 const FLOOD_START: f32 = 2.0;
 
 /// Requests that usually take less cannot be long polls, so their usual load has done no harm.
-const QUICK: f32 = 0.5;
+pub(super) const QUICK: f32 = 0.5;
 
 #[derive(Default)]
 pub(super) struct SourceCaps {
@@ -241,6 +241,20 @@ impl SourceCaps {
         }
     }
 
+    /// Reserves their usual load for the victims, even if they were taken for floods.
+    pub(super) fn protect_victims(&mut self, sources: &Sources, is_young: bool) {
+        for (source, load) in demand::find_victims(sources, self, is_young) {
+            if let Some(cap) = self.caps.get_mut(&source)
+                && !cap.has_lost_floor()
+            {
+                if !cap.has_surged(&sources.get(source)) {
+                    cap.clear_flood();
+                }
+                cap.reserve(load + 2.0 * load.sqrt() + 1.0);
+            }
+        }
+    }
+
     /// Reports whether most requests in flight are the backlog of a client that is held back.
     pub(super) fn has_client_backlog(&self, sources: &Sources) -> bool {
         let total: f32 = sources.all().map(|own| own.all.in_flight).sum();
@@ -274,8 +288,7 @@ impl SourceCaps {
                 let nodes = if cap.is_flood() { 0.0 } else { peers.count() };
                 let floor = 2.0 * (load + load.sqrt()) + 1.0 + nodes;
                 if own.usual.mean_time() < QUICK || own.is_quick_page() {
-                    cap.raise_to(floor);
-                    cap.set_floor(floor);
+                    cap.reserve(floor);
                 } else {
                     // That load may have included a queue, or have been short polls.
                     let is_slow = own
@@ -314,6 +327,9 @@ impl SourceCaps {
         let is_calm = witnesses.prompt_for() > RECENT && self.since_cut > 2.0 * RECENT;
         for (source, cap) in &mut self.caps {
             let own = sources.get(*source);
+            if own.client.is_some() {
+                cap.shrink_if_saturated();
+            }
             if !growth.is_confirmed(cap, &own) {
                 continue;
             }
@@ -324,9 +340,10 @@ impl SourceCaps {
             // A raise shows nothing while older requests keep it from taking effect.
             let has_backlog = own.all.in_flight > cap.size() + 1.5;
             let must_wait = if cap.is_flood() {
-                has_waiting_page || has_backlog
+                has_waiting_page || has_backlog || cap.has_untried_slot(&own)
             } else {
-                has_backlog && !cap.has_floor() && cap.is_costlier(&own, 2.0)
+                let is_doubtful = own.client.is_some() || cap.is_costlier(&own, 2.0);
+                has_backlog && !cap.has_floor() && is_doubtful
             };
             // Many nodes need a few slots to take turns with.
             let spare = if own.time() < 1.0 { peers.count() } else { 0.0 };
@@ -358,7 +375,7 @@ impl SourceCaps {
             suspects = self.blame(sources, witnesses, delay, false);
             for suspect in &suspects {
                 if let Some(cap) = self.caps.get_mut(&suspect.source) {
-                    cap.set_floor(f32::MIN_POSITIVE);
+                    cap.lose_floor();
                 }
             }
         }
@@ -494,7 +511,8 @@ fn has_turned_costly(cap: &SourceCap, own: &SourceTraffic, delay: f32) -> bool {
 /// Reports whether a source is a quick page as usual, or long polls far below their usual load.
 fn is_unchanged(cap: &SourceCap, own: &SourceTraffic) -> bool {
     let is_page = own.is_page() && own.usual.mean_time() < QUICK && own.is_as_quick_as_usual();
-    let are_polls = cap.work_time().is_none() && cap.size() < own.usual_load(0.0) / 2.0;
+    let is_work = cap.has_responses() && !cap.is_irregular();
+    let are_polls = !is_work && cap.size() < own.usual_load(0.0) / 2.0;
     !cap.is_flood() && (is_page && !own.is_surging() || are_polls)
 }
 

@@ -1,12 +1,13 @@
-//! Finds a flood that is as old as the node. Times are in seconds.
+//! Tells floods from their victims by demand: how many workers all of their requests would need.
+//! Times are in seconds.
 //!
-//! It has always sent as much as now, so it does not stand out. But a drain shows how long the
-//! requests of each source take without a queue, and so how many workers it would need.
+//! A flood that is as old as the node has always sent as much as now, so it does not stand out. But
+//! a drain shows how long the requests of each source take without a queue.
 
 use std::collections::BTreeMap;
 
-use super::caps::SourceCaps;
-use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, Sources};
+use super::caps::{QUICK, SourceCaps};
+use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 
 /// A source is the flood if it has over this share of all demand.
 const FLOOD_SHARE: f32 = 0.55;
@@ -19,14 +20,7 @@ const SURGE_RATE: f32 = 5.0;
 
 /// Returns whether each source is a flood, as far as its demand tells.
 pub(super) fn find_flood(sources: &Sources, caps: &SourceCaps) -> BTreeMap<LoadSource, bool> {
-    let capped = caps
-        .iter()
-        .filter_map(|(source, cap)| Some((source, cap.demand()?)));
-    let pages = sources
-        .iter()
-        .filter(|(source, own)| own.is_page() && !caps.contains(*source))
-        .filter_map(|(source, own)| Some((source, own.usual.sent * own.base?)));
-    let demands: Vec<_> = capped.chain(pages).collect();
+    let demands = demands(sources, caps);
     let total: f32 = demands.iter().map(|(_, demand)| demand).sum();
     let is_flood = |demand: f32| demand > FLOOD_SHARE * total;
     let has_surge = sources
@@ -47,11 +41,35 @@ pub(super) fn find_flood(sources: &Sources, caps: &SourceCaps) -> BTreeMap<LoadS
         .into_iter()
         .filter(|(_, demand)| is_flood(*demand) || *demand < VICTIM_SHARE * total)
         .map(|(source, demand)| {
-            // It has been prompt at this rate, however much of the work it is.
-            let is_quick = sources.get(source).is_quick_page();
-            (source, is_flood(demand) && !is_quick)
+            let was_prompt = was_prompt(&sources.get(source));
+            (source, is_flood(demand) && !was_prompt)
         })
         .collect()
+}
+
+/// Returns the URL classes whose usual traffic cannot be the cause, and the workers that it needs.
+pub(super) fn find_victims(
+    sources: &Sources,
+    caps: &SourceCaps,
+    is_young: bool,
+) -> Vec<(LoadSource, f32)> {
+    let total: f32 = demands(sources, caps).iter().map(|(_, own)| own).sum();
+    let urls = caps.iter().filter(|(source, _)| source.client().is_none());
+    let victims = urls.filter_map(|(source, cap)| {
+        let own = sources.get(source);
+        let demand = own.usual.sent * cap.page_time()?;
+        if own.usual.mean_time() < QUICK {
+            // On a young node, the usual traffic may be the flood.
+            let is_known = own.is_page() && !(is_young && demand > FLOOD_SHARE * total);
+            let is_unchanged = is_known && cap.has_usual_time(&own);
+            is_unchanged.then(|| (source, own.usual_load(0.0)))
+        } else {
+            // Its usual time may include a queue, so only its small share clears it.
+            let is_small = demand.max(cap.demand()?) < VICTIM_SHARE * total;
+            (is_young && is_small && !cap.has_surged(&own)).then_some((source, demand))
+        }
+    });
+    victims.collect()
 }
 
 /// Returns the URL classes that have turned out to be long polls. The first of those to respond are
@@ -65,4 +83,25 @@ pub(super) fn find_polls(sources: &Sources, caps: &SourceCaps) -> impl Iterator<
             && !own.is_surging()
     });
     polls.map(|(source, _)| source)
+}
+
+/// Returns the demand of each page, and of each source whose cap has measured it.
+fn demands(sources: &Sources, caps: &SourceCaps) -> Vec<(LoadSource, f32)> {
+    let capped = caps
+        .iter()
+        .filter_map(|(source, cap)| Some((source, cap.demand()?)));
+    let pages = sources
+        .iter()
+        .filter(|(source, own)| own.is_page() && !caps.contains(*source))
+        .filter_map(|(source, own)| Some((source, own.usual.sent * own.base?)));
+    capped.chain(pages).collect()
+}
+
+/// Reports whether a source has been prompt at its usual rate, however much of the work it is.
+fn was_prompt(own: &SourceTraffic) -> bool {
+    own.is_quick_page()
+        || own.client.is_none()
+            && own.is_page()
+            && own.usual.late_share() < 0.3
+            && own.usual.mean_time() < 2.0
 }

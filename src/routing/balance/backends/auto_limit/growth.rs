@@ -17,6 +17,9 @@ const SLOW_ROUND_MAX: f32 = 12.0;
 /// Witnesses do so if it takes longer than this to hear from one.
 const SLOW_PACE: f32 = 1.5;
 
+/// A cap whose own requests wait in a queue grows only this often, in case they have become slower.
+const QUEUED_WAIT: f32 = 60.0;
+
 /// The largest raise, as a share of the size, for a slow flood beyond the size that has done harm.
 const HARMFUL_STEP: f32 = 0.4;
 
@@ -71,7 +74,9 @@ impl<'a> CapGrowth<'a> {
     /// Returns the largest raise as a share of the size, or `None` if a raise would gain nothing.
     pub(super) fn step_max(&self, cap: &SourceCap, own: &SourceTraffic) -> Option<f32> {
         let (time, size) = (cap.request_time(own), cap.size());
-        if cap.is_saturated() {
+        if cap.harmful().is_some() && cap.age() < QUEUED_WAIT && is_queued_alone(own) {
+            None
+        } else if cap.is_saturated() {
             (!cap.is_flood() && own.client.is_none()).then_some(SATURATED_STEP)
         } else if self.has_short_queue {
             Some(SHORT_QUEUE_STEP)
@@ -130,6 +135,17 @@ fn is_page(cap: &SourceCap) -> bool {
 /// Reports whether nothing suggests that the requests of a source are long polls.
 fn is_work(cap: &SourceCap, own: &SourceTraffic) -> bool {
     cap.is_flood() || !cap.looks_like_polls(own)
+}
+
+/// Reports whether slow requests pile up at their usual rate, in a queue that the policy steers the
+/// pages around.
+fn is_queued_alone(own: &SourceTraffic) -> bool {
+    let usual = own.usual.mean_time().max(own.base.unwrap_or(0.0));
+    own.usual.sent > 0.0
+        && usual > 1.0
+        && own.time() > 2.5 * usual
+        && own.is_piling_up()
+        && !own.is_surging()
 }
 
 /// Reports whether a witness has become slower, although it is not late yet.

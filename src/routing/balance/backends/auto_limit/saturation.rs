@@ -89,7 +89,12 @@ impl CapSaturation {
         self.latest
     }
 
-    /// Reports whether that time is from after its backlog.
+    /// Returns the number of responses since its backlog has gone.
+    pub(super) fn responses(self) -> f32 {
+        self.responses
+    }
+
+    /// Reports whether its time is from after its backlog.
     pub(super) fn is_current(self) -> bool {
         self.responses > 0.5
     }

@@ -82,6 +82,15 @@ impl Slowdowns {
             {
                 slowdown.time = time.max(usual);
             }
+            // A quiet page never has enough recent responses for that.
+            if own.usual.sent < 1.0
+                && own.all.new.responses > 0.0
+                && own.recent.responses > 0.9
+                && let Some(time) = own.recent.typical_time()
+                && (0.5 * usual..0.4 * slowdown.time).contains(&time)
+            {
+                slowdown.time = (0.5 * slowdown.time).max(usual);
+            }
             if own.recent.judged() > 5.0 {
                 slowdown.late_share -=
                     (slowdown.late_share - own.recent.late_share()).max(0.0) * seconds / RECOVERY;

@@ -215,7 +215,11 @@ impl SourceTraffic {
         } else {
             0.8
         };
-        (time < share * usual && self.recent.responses > needed).then_some(time)
+        let is_far_below = time < share * usual && self.recent.responses > needed;
+        is_far_below.then(|| match self.base {
+            Some(base) if base > 1.0 => with_margin(time, self.recent.responses / 2.0),
+            _ => time,
+        })
     }
 
     pub(super) fn is_as_quick_as_usual(&self) -> bool {
@@ -306,4 +310,9 @@ impl SourceTraffic {
 /// Reports whether a `count` is more than twice the `expected` one, and not by chance.
 pub(super) fn is_far_above(count: f32, expected: f32) -> bool {
     count > 2.0 * (expected + expected.sqrt()) + 1.5
+}
+
+/// Raises the typical `time` of a few `responses` by about its standard error.
+pub(super) fn with_margin(time: f32, responses: f32) -> f32 {
+    time * (1.0 + 0.6 / responses.max(1.0).sqrt())
 }

@@ -463,6 +463,7 @@ impl LimitState {
                 || had_queue && self.has_long_delay()
                 || self.witnesses.has_growing_queue(self.group.has_affinity)
                 || self.witnesses.losses_for() > LOSSES_MAX
+                    && !self.witnesses.are_only_polls_late(&self.sources)
         }
     }
 
@@ -524,8 +525,13 @@ impl LimitState {
             witnesses.map(|own| own.slower_time() - own.usual.typical_time().unwrap_or(0.0));
         let delay = drain.slowdown(delays.reduce(f32::min).unwrap_or(0.0));
         let pages = self.sources.all().filter(|own| {
+            let has_slowed = |cap: &SourceCap| {
+                let is_prompt = cap.has_responses() && !cap.is_late(own);
+                let would_be_late = own.base.is_some_and(|base| delay > 2.0 * late_after(base));
+                !(own.is_as_quick_as_usual() || is_prompt && would_be_late)
+            };
             self.witnesses.contains(own.source())
-                || own.is_page() && self.caps.contains(own.source()) && !own.is_as_quick_as_usual()
+                || own.is_page() && self.caps.get(own.source()).is_some_and(has_slowed)
         });
         self.slowdowns.accept(pages, delay);
         if let Some(single) = self.witnesses.replace_single(&self.sources, &self.caps) {
@@ -568,6 +574,8 @@ impl LimitState {
             &self.peers,
             self.usual.is_young(),
         );
+        self.caps
+            .protect_victims(&self.sources, self.usual.is_young());
         if self.caps.is_settling(self.pace(), &self.peers) {
             return self.witnesses.forget_delay();
         }
@@ -637,18 +645,17 @@ impl LimitState {
     fn correct_usual_times(&mut self) {
         for own in self.sources.all() {
             let source = own.source();
-            let measured = self
-                .caps
-                .get(source)
-                .and_then(SourceCap::page_time)
-                .filter(|_| self.usual.is_young());
+            let cap = self.caps.get(source).filter(|_| self.usual.is_young());
+            let measured = cap.and_then(SourceCap::page_time);
             let time = if self.usual.is_mature() && own.is_page() {
                 None
             } else if self.witnesses.contains(source) {
                 let base = own.base.unwrap_or(0.0);
                 // Quicker pages have enough recent responses.
-                let measured = measured.filter(|time| base > 1.0 && *time < 0.6 * base);
-                measured.or(own.time_far_below_usual())
+                let cap =
+                    cap.filter(|_| base > 1.0 && measured.is_some_and(|time| time < 0.6 * base));
+                cap.and_then(SourceCap::safe_page_time)
+                    .or(own.time_far_below_usual())
             } else {
                 measured.filter(|time| {
                     self.drain.is_none()

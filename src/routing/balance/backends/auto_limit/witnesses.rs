@@ -9,6 +9,7 @@ use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
 use super::harm::Harm;
+use super::requests::late_after;
 use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 use super::startup::StartupQueue;
 
@@ -148,6 +149,22 @@ impl Witnesses {
             && self.is_late_alone(source)
     }
 
+    /// Reports whether only some requests of a page with long polls are late, beside a prompt page.
+    pub(super) fn are_only_polls_late(&self, sources: &Sources) -> bool {
+        let mut delayed = self.urls.iter().filter(|(_, harm)| harm.is_delayed());
+        let (Some((source, harm)), None) = (delayed.next(), delayed.next()) else {
+            return false;
+        };
+        let own = sources.get(*source);
+        own.is_page_with_polls()
+            && harm.serves_usual_users(own.usual.sent.min(2.0))
+            && own.recent.lost < 0.75 * own.recent.sent
+            && !own.is_surging()
+            && sources
+                .all()
+                .any(|own| own.is_page() && is_clearly_prompt(own))
+    }
+
     /// Reports whether more than single clients are late, who could have made themselves so.
     pub(super) fn has_late_url(&self) -> bool {
         let mut late = self.urls.iter().filter(|(_, harm)| harm.is_late());
@@ -194,6 +211,7 @@ impl Witnesses {
         match self.verdict {
             PageVerdict::Prompt if self.startup.has_delay(sources) => 0.05,
             PageVerdict::Prompt => 1.0,
+            _ if self.are_only_polls_late(sources) => 0.5,
             PageVerdict::Unclear => 0.2,
             PageVerdict::Delayed(_) => 0.02,
         }
@@ -502,13 +520,7 @@ impl Witnesses {
 
     /// Returns the usual time of the quickest URL class that needs a worker, and is clearly prompt.
     fn prompt_time(&self, sources: &Sources) -> Option<f32> {
-        let prompt = self.traffic(sources).filter(|own| {
-            own.client.is_none()
-                && own.does_prompt_work()
-                // Under a small cap, a slow page has few responses.
-                && own.recent.prompt * own.base.unwrap_or(0.0).clamp(1.0, 2.0) > 3.0
-                && own.recent.late_share() < 0.1
-        });
+        let prompt = self.traffic(sources).filter(|own| is_clearly_prompt(own));
         prompt.filter_map(|own| own.base).reduce(f32::min)
     }
 
@@ -565,13 +577,24 @@ impl DelayTrend {
     }
 }
 
+/// Reports whether a URL class needs a worker, and has lately had nothing but prompt responses.
+fn is_clearly_prompt(own: &SourceTraffic) -> bool {
+    // Under a small cap, a slow page has few responses.
+    let weight = own.base.unwrap_or(0.0).clamp(1.0, 2.0);
+    own.client.is_none()
+        && own.does_prompt_work()
+        && own.recent.prompt * weight > 3.0
+        && own.recent.late_share() < 0.1
+}
+
 /// Reports whether a queue cannot explain why a source is late, because a page that usually takes
 /// `prompt_time` would then be late too. That page may have workers of its own, so this never holds
 /// while most clients give up.
 fn is_late_by_itself(own: &SourceTraffic, prompt_time: f32) -> bool {
-    own.recent.late_share() > 0.4
-        && own.recent.lost < own.recent.sent / 2.0
-        && own.base.is_some_and(|base| prompt_time < 1.5 * base + 0.05)
+    let has_polls = own.is_page_with_polls() && own.delay() > 2.0 * late_after(prompt_time);
+    let is_as_quick = own.base.is_some_and(|base| prompt_time < 1.5 * base + 0.05);
+    own.recent.lost < own.recent.sent / 2.0
+        && (has_polls || is_as_quick && own.recent.late_share() > 0.4)
 }
 
 /// Reports whether a source usually responds like a page, or has done so under its cap.
