@@ -230,6 +230,13 @@ impl SourceCap {
         self.has_responses() && limit.is_some_and(|limit| self.saturation.time() > limit)
     }
 
+    /// Reports whether they may share a slowdown by this `delay`.
+    pub(super) fn may_have_slowed(&self, own: &SourceTraffic, delay: f32) -> bool {
+        let is_prompt = self.has_responses() && !self.is_late(own);
+        let would_be_late = own.base.is_some_and(|base| delay > 2.0 * late_after(base));
+        !(own.is_as_quick_as_usual() || is_prompt && would_be_late)
+    }
+
     /// Reports whether they are slow, have done harm, and are not known to be a page.
     pub(super) fn is_slow_suspect(&self) -> bool {
         self.harmful.is_some() && !self.has_floor() && self.saturation.time() > SLOW

@@ -243,6 +243,9 @@ impl SourceCaps {
 
     /// Reserves their usual load for the victims, even if they were taken for floods.
     pub(super) fn protect_victims(&mut self, sources: &Sources, is_young: bool) {
+        if self.is_empty() {
+            return;
+        }
         for (source, load) in demand::find_victims(sources, self, is_young) {
             if let Some(cap) = self.caps.get_mut(&source)
                 && !cap.has_lost_floor()

@@ -18,7 +18,7 @@ const VICTIM_SHARE: f32 = 0.3;
 /// A surge of this many requests a second is no chance, even on a young node.
 const SURGE_RATE: f32 = 5.0;
 
-/// Returns whether each source is a flood, as far as its demand tells.
+/// Returns whether each source is a flood, if its demand shows that.
 pub(super) fn find_flood(sources: &Sources, caps: &SourceCaps) -> BTreeMap<LoadSource, bool> {
     let demands = demands(sources, caps);
     let total: f32 = demands.iter().map(|(_, demand)| demand).sum();

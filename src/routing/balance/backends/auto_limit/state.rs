@@ -525,13 +525,9 @@ impl LimitState {
             witnesses.map(|own| own.slower_time() - own.usual.typical_time().unwrap_or(0.0));
         let delay = drain.slowdown(delays.reduce(f32::min).unwrap_or(0.0));
         let pages = self.sources.all().filter(|own| {
-            let has_slowed = |cap: &SourceCap| {
-                let is_prompt = cap.has_responses() && !cap.is_late(own);
-                let would_be_late = own.base.is_some_and(|base| delay > 2.0 * late_after(base));
-                !(own.is_as_quick_as_usual() || is_prompt && would_be_late)
-            };
+            let cap = self.caps.get(own.source());
             self.witnesses.contains(own.source())
-                || own.is_page() && self.caps.get(own.source()).is_some_and(has_slowed)
+                || own.is_page() && cap.is_some_and(|cap| cap.may_have_slowed(own, delay))
         });
         self.slowdowns.accept(pages, delay);
         if let Some(single) = self.witnesses.replace_single(&self.sources, &self.caps) {
@@ -652,10 +648,11 @@ impl LimitState {
             } else if self.witnesses.contains(source) {
                 let base = own.base.unwrap_or(0.0);
                 // Quicker pages have enough recent responses.
-                let cap =
-                    cap.filter(|_| base > 1.0 && measured.is_some_and(|time| time < 0.6 * base));
-                cap.and_then(SourceCap::safe_page_time)
-                    .or(own.time_far_below_usual())
+                if base > 1.0 && measured.is_some_and(|time| time < 0.6 * base) {
+                    cap.and_then(SourceCap::safe_page_time)
+                } else {
+                    own.time_far_below_usual()
+                }
             } else {
                 measured.filter(|time| {
                     self.drain.is_none()

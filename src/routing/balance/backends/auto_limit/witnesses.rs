@@ -208,10 +208,12 @@ impl Witnesses {
 
     /// Returns how much the present requests may count for what is usual, from 0 to 1.
     pub(super) fn learning_weight(&self, sources: &Sources) -> f32 {
+        if self.verdict != PageVerdict::Prompt && self.are_only_polls_late(sources) {
+            return 0.5;
+        }
         match self.verdict {
             PageVerdict::Prompt if self.startup.has_delay(sources) => 0.05,
             PageVerdict::Prompt => 1.0,
-            _ if self.are_only_polls_late(sources) => 0.5,
             PageVerdict::Unclear => 0.2,
             PageVerdict::Delayed(_) => 0.02,
         }
@@ -577,7 +579,7 @@ impl DelayTrend {
     }
 }
 
-/// Reports whether a URL class needs a worker, and has lately had nothing but prompt responses.
+/// Reports whether a URL class needs a worker, and nearly all of its responses are prompt.
 fn is_clearly_prompt(own: &SourceTraffic) -> bool {
     // Under a small cap, a slow page has few responses.
     let weight = own.base.unwrap_or(0.0).clamp(1.0, 2.0);
