@@ -24,7 +24,10 @@ const SUSPECT_ROUNDS: f32 = 10.0;
 const SLOW: f32 = 1.5;
 
 /// Requests that take longer than this are too rare to show their harm at once.
-const VERY_SLOW: f32 = 4.0;
+pub(super) const VERY_SLOW: f32 = 4.0;
+
+/// A flood shrinks by this factor in each second in which the pages lose their users.
+const LOSS_FACTOR: f32 = 0.85;
 
 /// A pause makes up for at most this much time of a request.
 const DEBT_MAX: f32 = 12.0;
@@ -211,7 +214,15 @@ impl SourceCap {
         self.size > 1.0
             && self.size < 4.0
             && self.request_time(own) > VERY_SLOW
-            && own.all.in_flight < self.size - 0.5
+            && own.all.in_flight < (self.size - 0.5).min(self.slots() as f32 - 0.1)
+    }
+
+    /// Reports whether it is beyond the size that did harm, and its clients give up on slow work.
+    pub(super) fn is_wasted(&self, own: &SourceTraffic) -> bool {
+        self.harmful.is_some_and(|load| self.size > load.max(4.0))
+            && self.request_time(own) > VERY_SLOW
+            && self.saturation.unloaded_time() < WORK_TIME_MAX
+            && own.recent.lost > 0.7 * own.recent.sent
     }
 
     /// Returns how many workers all of its requests would keep busy.
@@ -221,7 +232,10 @@ impl SourceCap {
 
     /// Reports whether they are usually long polls, and nothing suggests that this has changed.
     pub(super) fn looks_like_polls(&self, own: &SourceTraffic) -> bool {
-        own.may_be_polls() && self.work_time().is_none() && !self.is_costlier(own, 0.0)
+        own.may_be_polls()
+            && own.usual_load(0.0) > 1.0
+            && self.work_time().is_none()
+            && !self.is_costlier(own, 0.0)
     }
 
     /// Reports whether they are late even now. Other nodes may have accepted that as a slowdown.
@@ -232,9 +246,11 @@ impl SourceCap {
 
     /// Reports whether they may share a slowdown by this `delay`.
     pub(super) fn may_have_slowed(&self, own: &SourceTraffic, delay: f32) -> bool {
-        let is_prompt = self.has_responses() && !self.is_late(own);
-        let would_be_late = own.base.is_some_and(|base| delay > 2.0 * late_after(base));
-        !(own.is_as_quick_as_usual() || is_prompt && would_be_late)
+        // The earlier ones may have waited behind the backlog of others.
+        let times = self.saturation.last_time().zip(own.base);
+        let is_prompt =
+            times.is_some_and(|(last, base)| last < late_after(base).min(base + 0.4 * delay));
+        !(own.is_as_quick_as_usual() || is_prompt)
     }
 
     /// Reports whether they are slow, have done harm, and are not known to be a page.
@@ -290,7 +306,13 @@ impl SourceCap {
 
     /// Returns the whole requests that it may have in flight now.
     pub(super) fn slots(&self) -> u32 {
-        (if self.credit >= 0.0 {
+        // For as long as such a request takes, a fraction of a slot does the harm of a whole one.
+        let rounds_down = (self.is_flood || self.harmful.is_some())
+            && self.size > 1.0
+            && self.size < 4.0
+            && self.saturation.time() > WORK_TIME_MAX
+            && !self.is_irregular();
+        (if self.credit >= 0.0 && !rounds_down {
             self.size.ceil()
         } else {
             self.size
@@ -352,6 +374,29 @@ impl SourceCap {
             self.harmful = Some(self.size);
             self.resize(0.7 * self.size);
         }
+    }
+
+    /// Remembers the size at which slow requests began to wait, so that it grows with care there.
+    pub(super) fn note_saturation(&mut self) {
+        let is_slow_work = self.saturation.time() > VERY_SLOW && !self.is_irregular();
+        if self.is_saturated() && is_slow_work && !self.has_floor() {
+            self.harmful.get_or_insert(self.size);
+        }
+    }
+
+    /// Shrinks a flood with this `load`, if it is clearly slower than pages that take `page_time`.
+    pub(super) fn shrink_if_slow(&mut self, load: f32, page_time: f32) {
+        let is_slow = (self.has_responses() || self.harmful.is_some())
+            && self.saturation.time() > (2.0 * SLOW).max(1.3 * page_time);
+        if !self.is_flood || self.has_floor() || !is_slow || self.age <= 1.0 {
+            return;
+        }
+        let load = load.min(self.size);
+        if self.age > RECENT && load > 0.6 {
+            self.harmful = self.harmful.map(|harmful| harmful.min(load.max(1.0)));
+        }
+        let least = self.size.min(0.25);
+        self.resize((LOSS_FACTOR * self.size).min(load).max(least));
     }
 
     /// Doubles, but grows slowly near the size that last did harm, as in CUBIC (RFC 9438).

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cap::SourceCap;
+use super::cap::{SourceCap, VERY_SLOW};
 use super::demand;
 use super::growth::{CapGrowth, WAIT_MAX};
 use super::peers::PeerReports;
@@ -23,6 +23,12 @@ const FLOOD_CUTS: usize = 3;
 
 /// A flood starts with at most this many slots, so that its time without a queue can be measured.
 const FLOOD_START: f32 = 2.0;
+
+/// Slow floods shrink while the pages lose this share of their users, beyond the usual one.
+const LOST_SHARE: f32 = 0.4;
+
+/// The most that a shared CPU is taken to add to a request, in multiples of its usual time.
+const STRETCH_MAX: f32 = 4.0;
 
 /// Requests that usually take less cannot be long polls, so their usual load has done no harm.
 pub(super) const QUICK: f32 = 0.5;
@@ -188,11 +194,52 @@ impl SourceCaps {
         }
     }
 
-    /// Treats a source as a flood, whose cap grows from this `size`.
-    pub(super) fn suspect(&mut self, source: LoadSource, size: f32) {
+    /// Treats a source as a flood, whose cap grows from this `size`, beside the usual load of these
+    /// `pages`.
+    pub(super) fn suspect<'a>(
+        &mut self,
+        source: LoadSource,
+        size: f32,
+        pages: impl Iterator<Item = &'a SourceTraffic>,
+    ) {
+        for own in pages {
+            if let Some(cap) = self.caps.get_mut(&own.source()) {
+                cap.raise_to(own.usual_load(0.0) + 1.0);
+            }
+        }
         if let Some(cap) = self.caps.get_mut(&source) {
             cap.resize(if cap.is_flood() { 1.0 } else { size.max(1.0) });
             cap.mark_flood();
+        }
+    }
+
+    /// Keeps new clients with far slower requests from sending more, if no other suspect is left.
+    pub(super) fn cap_slow_clients(&mut self, sources: &Sources) {
+        for own in sources.clients().filter(|own| own.usual.sent == 0.0) {
+            let others = sources.get(LoadSource::Url(own.url));
+            if own.time() > (2.0 * others.time()).max(3.0) && !others.may_be_polls() {
+                let size = own.all.in_flight.max(1.0);
+                self.insert(own.source(), SourceCap::new(size, false));
+            }
+        }
+    }
+
+    /// Shrinks the slow floods while the pages lose their users. That needs no late page, because
+    /// a slowdown that was accepted by mistake can exceed the patience of those users.
+    pub(super) fn shrink_slow_floods(&mut self, sources: &Sources) {
+        if !self.caps.values().any(SourceCap::is_flood) {
+            return;
+        }
+        let pages = sources
+            .all()
+            .filter(|own| own.is_page() && own.client.is_none() && !self.is_flood(own.source()));
+        let quickest = pages.clone().filter_map(|own| own.base).reduce(f32::min);
+        let sent: f32 = pages.clone().map(|own| own.recent.sent).sum();
+        let lost = pages.map(|own| own.recent.lost - own.usual.tolerance().lost * own.recent.sent);
+        if lost.sum::<f32>() >= (LOST_SHARE * sent).max(1.5) {
+            for (source, cap) in &mut self.caps {
+                cap.shrink_if_slow(sources.get(*source).load(), quickest.unwrap_or(0.0));
+            }
         }
     }
 
@@ -219,7 +266,10 @@ impl SourceCaps {
         if self.caps.values().any(SourceCap::is_held) || peers.hold_any() {
             for (source, own) in sources.iter() {
                 if own.all.in_flight > 1.5 && !self.contains(source) && sources.stands_out(source) {
-                    self.insert(source, SourceCap::new(own.all.in_flight, true));
+                    // A cut may have hit the wrong source, and the next one would come too late.
+                    let is_urgent = self.cuts > 0 && own.time() > VERY_SLOW;
+                    let most = if is_urgent { FLOOD_START } else { f32::MAX };
+                    self.insert(source, SourceCap::new(own.all.in_flight.min(most), true));
                 }
             }
         }
@@ -283,6 +333,7 @@ impl SourceCaps {
             if let Some(cap) = self.caps.get_mut(&own.source())
                 && !cap.has_floor()
                 && !(is_young && cap.is_flood())
+                && !own.has_become_slow(QUICK)
                 && (!own.may_be_polls() || own.is_quick_page())
                 && (own.recent.prompt > 0.5 && own.recent.late_share() < 0.4 && !cap.is_late(own)
                     || self.proven.contains(&own.source()))
@@ -320,7 +371,10 @@ impl SourceCaps {
         peers: &PeerReports,
         is_young: bool,
     ) {
-        let growth = CapGrowth::new(sources, witnesses, peers, is_young);
+        let has_surge = self.iter().any(|(source, cap)| {
+            cap.is_flood() && cap.is_held() && cap.has_surged(&sources.get(source))
+        });
+        let growth = CapGrowth::new(sources, witnesses, peers, is_young, has_surge);
         let mut pages = witnesses.traffic(sources).filter(|own| own.is_page());
         let has_waiting_page = pages.any(|own| {
             let needed = 1.5 * own.usual_load(0.0) + 1.0;
@@ -330,6 +384,7 @@ impl SourceCaps {
         let is_calm = witnesses.prompt_for() > RECENT && self.since_cut > 2.0 * RECENT;
         for (source, cap) in &mut self.caps {
             let own = sources.get(*source);
+            cap.note_saturation();
             if own.client.is_some() {
                 cap.shrink_if_saturated();
             }
@@ -349,7 +404,8 @@ impl SourceCaps {
                 has_backlog && !cap.has_floor() && is_doubtful
             };
             // Many nodes need a few slots to take turns with.
-            let spare = if own.time() < 1.0 { peers.count() } else { 0.0 };
+            let is_quick = own.time() < 1.0 && own.recent.sent > 0.5;
+            let spare = if is_quick { peers.count() } else { 0.0 };
             if cap.is_reached()
                 && !must_wait
                 && cap.size() < 2.0 * own.load() + 1.0 + spare
@@ -437,12 +493,13 @@ impl SourceCaps {
             .map(|(source, _)| sources.get(source).load())
             .collect();
         let held_load: f32 = held.iter().sum();
+        let stretch = witnesses.stretch(sources).min(STRETCH_MAX);
         let suspects = sources.iter().filter_map(|(source, own)| {
             let cap = self.get(source);
             let load = own.load();
             let is_held = cap.is_some_and(SourceCap::is_held);
             let is_flood = self.is_flood(source) && (is_held || load > 1.0)
-                || is_held && cap.is_some_and(|cap| has_turned_costly(cap, own, delay))
+                || is_held && cap.is_some_and(|cap| has_turned_costly(cap, own, delay, stretch))
                 || (cap.is_none() || source.client().is_some()) && sources.stands_out(source);
             // Smaller sources must not be cut for the sake of one that fills the queue itself.
             let is_dominant = held.len() > 1 && load > 0.66 * held_load;
@@ -505,8 +562,10 @@ impl SourceCaps {
     }
 }
 
-/// Reports whether the requests of a source take longer than a `delay` of the pages explains.
-fn has_turned_costly(cap: &SourceCap, own: &SourceTraffic, delay: f32) -> bool {
+/// Reports whether the requests of a source take longer than the pages explain. A queue adds the
+/// same `delay` to each request, but a shared CPU adds a multiple of its time, the `stretch`.
+fn has_turned_costly(cap: &SourceCap, own: &SourceTraffic, delay: f32, stretch: f32) -> bool {
+    let delay = delay.max(stretch * own.base.unwrap_or(0.0));
     let is_known = own.usual.sent > 0.0 && own.has_settled() && own.tolerance.late < 0.3;
     is_known && !cap.has_floor() && cap.has_responses() && cap.is_costlier(own, 2.0 * delay)
 }

@@ -188,6 +188,7 @@ impl LimitController {
             if let Some((_, history)) = self.group.get() {
                 state.identify(&waiting, |class| history.url_id(class));
             }
+            state.cap_clients(&self.queue.dominant_clients());
             state.review(&waiting);
             self.publish_caps(&state);
             self.weighed_micros.store(now_micros, Relaxed);

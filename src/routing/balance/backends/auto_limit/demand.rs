@@ -15,6 +15,9 @@ const FLOOD_SHARE: f32 = 0.55;
 /// Beside such a flood, a source with less than this share is a victim.
 const VICTIM_SHARE: f32 = 0.3;
 
+/// So is a page with less than this share of the work that the pages are getting.
+const MINOR_SHARE: f32 = 0.25;
+
 /// A surge of this many requests a second is no chance, even on a young node.
 const SURGE_RATE: f32 = 5.0;
 
@@ -53,19 +56,29 @@ pub(super) fn find_victims(
     caps: &SourceCaps,
     is_young: bool,
 ) -> Vec<(LoadSource, f32)> {
-    let total: f32 = demands(sources, caps).iter().map(|(_, own)| own).sum();
+    let demands = demands(sources, caps);
+    let total: f32 = demands.iter().map(|(_, own)| own).sum();
+    let served: f32 = demands
+        .iter()
+        .map(|(source, demand)| (sources.get(*source), demand))
+        .filter(|(own, _)| own.is_page())
+        .map(|(own, demand)| demand.min(own.load()))
+        .sum();
     let urls = caps.iter().filter(|(source, _)| source.client().is_none());
     let victims = urls.filter_map(|(source, cap)| {
         let own = sources.get(source);
         let demand = own.usual.sent * cap.page_time()?;
-        if own.usual.mean_time() < QUICK {
+        let most = demand.max(cap.demand()?);
+        if own.is_page() && !cap.has_surged(&own) && most < MINOR_SHARE * served {
+            Some((source, demand))
+        } else if own.usual.mean_time() < QUICK {
             // On a young node, the usual traffic may be the flood.
             let is_known = own.is_page() && !(is_young && demand > FLOOD_SHARE * total);
             let is_unchanged = is_known && cap.has_usual_time(&own);
             is_unchanged.then(|| (source, own.usual_load(0.0)))
         } else {
             // Its usual time may include a queue, so only its small share clears it.
-            let is_small = demand.max(cap.demand()?) < VICTIM_SHARE * total;
+            let is_small = most < VICTIM_SHARE * total;
             (is_young && is_small && !cap.has_surged(&own)).then_some((source, demand))
         }
     });

@@ -27,6 +27,13 @@ const BACKLOG_LEFT: f32 = 0.1;
 /// Less may be left of a flood or of slow requests, because a tenth can still fill the backends.
 const FLOOD_LEFT: f32 = 0.02;
 
+/// A longer delay is accepted only from a probe that was sent after the backlog had gone.
+const UNMEASURED_DELAY_MAX: f32 = 3.0;
+
+/// The longest wait for such a probe, also as a share of the time that the backlog has taken.
+const ROUND_MAX: f32 = 10.0;
+const ROUND_SHARE: f32 = 0.25;
+
 #[derive(Default)]
 pub(super) struct BacklogDrain {
     /// By how much the witnesses were delayed at its start.
@@ -35,6 +42,7 @@ pub(super) struct BacklogDrain {
     /// The time since the last response, and since a probe was last in flight.
     silence: f32,
     idle: f32,
+    has_affinity: bool,
     backlog: DrainBacklog,
     probes: DrainProbes,
 }
@@ -65,6 +73,10 @@ struct DrainProbes {
     /// Those that were judged after the backlog had gone, and their least delay.
     clean: RequestCounts,
     least_delay: Option<f32>,
+    /// A round ends with the response to a probe that was sent in it. The first begins when the
+    /// backlog has gone, and `round_began` counts from then.
+    rounds: u32,
+    round_began: f32,
     /// The witnesses that had late ones among those.
     late: BTreeSet<LoadSource>,
 }
@@ -79,9 +91,10 @@ pub(super) enum Conclusion {
 }
 
 impl BacklogDrain {
-    pub(super) fn new(delay: f32, is_repeated: bool) -> BacklogDrain {
+    pub(super) fn new(delay: f32, is_repeated: bool, has_affinity: bool) -> BacklogDrain {
         BacklogDrain {
             delay,
+            has_affinity,
             backlog: DrainBacklog {
                 awaits_polls: is_repeated,
                 ..DrainBacklog::default()
@@ -125,7 +138,8 @@ impl BacklogDrain {
             } else if source.client().is_some() && !own.is_page() {
                 f32::from(self.idle > IDLE_MAX)
             } else {
-                f32::from(own.is_page() && !caps.is_flood(source))
+                let is_tried = own.may_be_short() && self.backlog.gone_at.is_some();
+                f32::from((own.is_page() || is_tried) && !caps.is_flood(source))
             };
             caps.hold(source, probes, sources.stands_out(source));
         }
@@ -182,8 +196,7 @@ impl BacklogDrain {
             return is_over.then_some(Conclusion::Queue);
         };
         if let Some(gone_at) = self.backlog.gone_at {
-            self.probes
-                .record_clean(probing, self.age > gone_at + late_after(pace.time));
+            self.probes.record_clean(probing, self.age - gone_at, pace);
         }
         let capped = witnesses
             .traffic(sources)
@@ -206,6 +219,21 @@ impl BacklogDrain {
         self.backlog.nearly_gone_at.unwrap_or(0.0)
     }
 
+    /// Reports whether the delay of the probes is their own, this many `seconds` after the backlog
+    /// has gone. With affinity, the first round may still wait behind parked probes.
+    fn has_measured(&self, seconds: f32) -> bool {
+        let (rounds, patience) = if self.has_affinity {
+            (2, 1.5)
+        } else {
+            (1, 1.0)
+        };
+        let least_delay = self.probes.least_delay;
+        self.probes.rounds >= rounds
+            || self.idle > 1.0
+            || least_delay.is_some_and(|delay| delay < UNMEASURED_DELAY_MAX)
+            || seconds > patience * ROUND_MAX.min(ROUND_SHARE * self.backlog_time())
+    }
+
     fn conclusion(
         &self,
         sources: &Sources,
@@ -219,8 +247,10 @@ impl BacklogDrain {
         let judged_after = late_after(pace.time) + peers.lag();
         let is_over = self.backlog.gone_at.is_some_and(|gone_at| {
             let waited = self.age - gone_at - judged_after;
-            clean.late > 1.5 && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
-                || waited > judged_after + 4.0 * pace.interval + 2.0
+            let has_waited = clean.late > 1.5
+                && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
+                || waited > judged_after + 4.0 * pace.interval + 2.0;
+            has_waited && self.has_measured(self.age - gone_at)
         });
         if prompt > 1.5 && self.age > judged_after + 0.5
             || is_over && (self.probes.had_prompt() || clean.late < 0.5)
@@ -359,12 +389,15 @@ impl DrainProbes {
         self.has_response |= responses > 0.0 && self.sent > in_flight + 0.5;
     }
 
-    /// A probe that is late counts only if it `is_recent` enough to have missed the backlog.
+    /// Adds the probes that were judged this many `seconds` after the backlog had gone.
     fn record_clean<'a>(
         &mut self,
         witnesses: impl Iterator<Item = &'a SourceTraffic>,
-        is_recent: bool,
+        seconds: f32,
+        pace: WitnessPace,
     ) {
+        // One that is late before then has waited behind the backlog.
+        let is_recent = seconds > late_after(pace.time);
         for own in witnesses {
             let new = own.all.new;
             self.clean.prompt += new.prompt;
@@ -373,6 +406,10 @@ impl DrainProbes {
                 self.late.insert(own.source());
             }
             if let Some(time) = new.typical_time() {
+                if time < seconds - self.round_began + 1.0 {
+                    self.rounds += 1;
+                    self.round_began = seconds;
+                }
                 let delay = (time - own.base.unwrap_or(0.0)).max(0.0);
                 self.least_delay = Some(self.least_delay.map_or(delay, |least| least.min(delay)));
             }

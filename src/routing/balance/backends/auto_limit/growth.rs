@@ -17,9 +17,6 @@ const SLOW_ROUND_MAX: f32 = 12.0;
 /// Witnesses do so if it takes longer than this to hear from one.
 const SLOW_PACE: f32 = 1.5;
 
-/// A cap whose own requests wait in a queue grows only this often, in case they have become slower.
-const QUEUED_WAIT: f32 = 60.0;
-
 /// The largest raise, as a share of the size, for a slow flood beyond the size that has done harm.
 const HARMFUL_STEP: f32 = 0.4;
 
@@ -35,6 +32,8 @@ pub(super) struct CapGrowth<'a> {
     lag: f32,
     has_short_queue: bool,
     is_young: bool,
+    /// True if a surge that is held back explains the queue. Otherwise long polls are suspects.
+    has_surge: bool,
 }
 
 impl<'a> CapGrowth<'a> {
@@ -43,6 +42,7 @@ impl<'a> CapGrowth<'a> {
         witnesses: &'a Witnesses,
         peers: &PeerReports,
         is_young: bool,
+        has_surge: bool,
     ) -> CapGrowth<'a> {
         let can_respond = !witnesses.traffic(sources).all(SourceTraffic::hangs);
         let pace = witnesses.pace(sources).filter(|_| can_respond);
@@ -52,6 +52,7 @@ impl<'a> CapGrowth<'a> {
             lag: peers.lag(),
             has_short_queue: pace.is_some() && witnesses.traffic(sources).all(is_in_short_queue),
             is_young,
+            has_surge,
         }
     }
 
@@ -74,7 +75,7 @@ impl<'a> CapGrowth<'a> {
     /// Returns the largest raise as a share of the size, or `None` if a raise would gain nothing.
     pub(super) fn step_max(&self, cap: &SourceCap, own: &SourceTraffic) -> Option<f32> {
         let (time, size) = (cap.request_time(own), cap.size());
-        if cap.harmful().is_some() && cap.age() < QUEUED_WAIT && is_queued_alone(own) {
+        if cap.is_wasted(own) {
             None
         } else if cap.is_saturated() {
             (!cap.is_flood() && own.client.is_none()).then_some(SATURATED_STEP)
@@ -121,6 +122,7 @@ impl<'a> CapGrowth<'a> {
         let is_unchanged = !is_work(cap, own) || !self.is_young && !cap.is_costlier(own, 0.0);
         is_page(cap) && cap.is_below_floor()
             || is_unchanged
+                && (self.has_surge || !own.may_be_polls())
                 && !cap.is_flood()
                 && cap.harmful().is_none()
                 && cap.size() < 2.0 * own.usual_load(0.0)
@@ -135,17 +137,6 @@ fn is_page(cap: &SourceCap) -> bool {
 /// Reports whether nothing suggests that the requests of a source are long polls.
 fn is_work(cap: &SourceCap, own: &SourceTraffic) -> bool {
     cap.is_flood() || !cap.looks_like_polls(own)
-}
-
-/// Reports whether slow requests pile up at their usual rate, in a queue that the policy steers the
-/// pages around.
-fn is_queued_alone(own: &SourceTraffic) -> bool {
-    let usual = own.usual.mean_time().max(own.base.unwrap_or(0.0));
-    own.usual.sent > 0.0
-        && usual > 1.0
-        && own.time() > 2.5 * usual
-        && own.is_piling_up()
-        && !own.is_surging()
 }
 
 /// Reports whether a witness has become slower, although it is not late yet.

@@ -12,7 +12,8 @@ const ABANDONED_MAX: usize = 1024;
 const SLOW_UPLOAD: f64 = 0.5;
 
 /// With affinity, one late request of a URL class is parked in this time, even if none has
-/// overtaken it. Otherwise a slow backend would soon have all slots.
+/// overtaken it. Otherwise a slow backend would soon have all slots. Each parked request adds this
+/// to the wait of the next, or the probes would keep a queue alive by themselves.
 const PARKING_INTERVAL: f64 = 3.0;
 
 /// The number by which all nodes and processes know a URL class.
@@ -168,12 +169,16 @@ impl SentRequests {
     pub(super) fn find_stuck(&mut self, now: f64) {
         self.last_parked
             .retain(|_, time| (*time..*time + PARKING_INTERVAL).contains(&now));
+        let mut stuck = BTreeMap::<UrlId, u32>::new();
         for (&number, request) in self.requests.range_mut(self.backlog_end + 1..) {
             let url = request.flow.url;
+            let earlier = stuck.entry(url).or_default();
+            let wait = PARKING_INTERVAL * f64::from((*earlier).max(1));
+            *earlier += u32::from(request.is_stuck);
             request.is_stuck |= self.newest_prompt.get(&url) > Some(&number);
             if request.is_late
                 && !request.is_stuck
-                && f64::from(request.waited(now)) > PARKING_INTERVAL
+                && f64::from(request.waited(now)) > wait
                 && !self.last_parked.contains_key(&url)
             {
                 self.last_parked.insert(url, now);

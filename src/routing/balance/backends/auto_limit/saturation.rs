@@ -25,7 +25,7 @@ const SLOWER: f32 = 1.5;
 /// Times are irregular if their logarithms vary by more than this, as a mean square. It is taken
 /// over about this many responses.
 const JITTER_MAX: f32 = 0.5;
-const JITTER_RESPONSES: f32 = 12.0;
+const JITTER_RESPONSES: f32 = 24.0;
 
 /// A response belongs to the backlog if its request is this much older than the end of that.
 const STRAGGLER_AGE: f32 = 15.0;
@@ -38,6 +38,9 @@ pub(super) struct CapSaturation {
     responses: f32,
     unloaded: f32,
     latest: f32,
+    /// The time of the last response alone.
+    #[serde(default)]
+    last: f32,
     #[serde(default)]
     jitter: f32,
     /// The time since its backlog has gone.
@@ -89,6 +92,16 @@ impl CapSaturation {
         self.latest
     }
 
+    /// Returns how long its last request took, if that has ended after its backlog.
+    pub(super) fn last_time(self) -> Option<f32> {
+        self.is_current().then_some(self.last)
+    }
+
+    /// Returns their time without a queue, as far as that is known.
+    pub(super) fn unloaded_time(self) -> f32 {
+        self.unloaded
+    }
+
     /// Returns the number of responses since its backlog has gone.
     pub(super) fn responses(self) -> f32 {
         self.responses
@@ -123,6 +136,7 @@ impl CapSaturation {
             let weight = new.responses / self.responses.min(JITTER_RESPONSES);
             self.jitter += (square - self.jitter) * weight.min(1.0);
         }
+        self.last = time;
         let are_first = self.responses < FIRST_RESPONSES;
         self.responses += new.responses;
         let window = (size / 4.0).max(LATEST_RESPONSES).min(self.responses);

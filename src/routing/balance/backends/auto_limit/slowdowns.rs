@@ -65,6 +65,16 @@ impl Slowdowns {
         });
     }
 
+    /// Reports whether a slowdown has been accepted, but not for one of these `pages`. The URL that
+    /// has slowed down may then be a flood.
+    pub(super) fn excludes_any<'a>(
+        &self,
+        mut pages: impl Iterator<Item = &'a SourceTraffic>,
+    ) -> bool {
+        !self.urls.is_empty()
+            && pages.any(|own| own.client.is_none() && !self.urls.contains_key(&own.source()))
+    }
+
     /// Follows the slowdowns as they end, and applies the rest to the `sources`.
     pub(super) fn apply(&mut self, sources: &mut Sources, seconds: f32) {
         self.age += seconds;

@@ -233,6 +233,13 @@ impl SourceTraffic {
         self.usual.sent * (self.usual.mean_time() + delay)
     }
 
+    /// Reports whether it is usually `quick`, and a slowdown to many times that has been accepted.
+    pub(super) fn has_become_slow(&self, quick: f32) -> bool {
+        let times = self.base.zip(self.usual.typical_time());
+        self.usual.mean_time() < quick
+            && times.is_some_and(|(base, usual)| base > 4.0 * usual + 1.0)
+    }
+
     /// Reports whether it has lately had prompt responses that are too slow for static files.
     pub(super) fn does_prompt_work(&self) -> bool {
         self.recent.responses > 1.0
@@ -252,6 +259,11 @@ impl SourceTraffic {
     /// Reports whether it is a URL class whose first responses were as quick as those of a page.
     pub(super) fn may_be_page(&self) -> bool {
         self.client.is_none() && self.base.is_some_and(|base| base < PAGE_TIME_MAX)
+    }
+
+    /// Reports whether it is a page or may be one, and has few long polls.
+    pub(super) fn may_be_short(&self) -> bool {
+        (self.is_page() || self.may_be_page()) && !self.may_be_polls()
     }
 
     /// Reports whether most of its usual requests are too quick for long polls.

@@ -44,6 +44,9 @@ const RETURNING_DELAY: f32 = 5.0;
 const LONG_DELAY: f32 = 8.0;
 const LASTING_DELAY: f32 = 15.0;
 
+/// After a queue, a delay must last this long to be accepted. The times of the backlog fade slowly.
+const SLOWDOWN_MIN: f32 = 5.0;
+
 /// A drain also starts if pages are held back, and none has been prompt for this long.
 const UNCONFIRMED_MAX: f32 = 20.0;
 
@@ -307,6 +310,18 @@ impl LimitState {
         self.classes.urls.extend(urls);
     }
 
+    /// Gives their own caps to `clients` with many waiting requests. Those would otherwise all be
+    /// sent when the cap of their URL class grows.
+    pub(super) fn cap_clients(&mut self, clients: &[KeyIndex]) {
+        let size = f32::from(self.drain.is_none());
+        for client in clients.iter().map(|key| key.to_bits()) {
+            if self.is_active() && !self.traffic.is_proxy(client) {
+                self.caps
+                    .insert(LoadSource::Client(client), SourceCap::new(size, false));
+            }
+        }
+    }
+
     /// `waiting` has the clients and URL classes whose requests have waited for their caps.
     pub(super) fn review(&mut self, waiting: &BTreeSet<KeyIndex>) {
         let seconds = (self.now - self.reviewed) as f32;
@@ -394,10 +409,11 @@ impl LimitState {
         } else if self.group.has_fixed_limit {
             counted.saturating_sub(own.local.in_flight as u32)
         } else {
-            let clients = self
-                .sources
-                .clients()
-                .filter(|client| source == LoadSource::Url(client.url));
+            // A client must not escape the cap of a flood by becoming heavy.
+            let clients = self.sources.clients().filter(|client| {
+                source == LoadSource::Url(client.url)
+                    && (!cap.is_flood() || self.caps.contains(client.source()))
+            });
             let mut exempt: f32 = clients.map(|client| client.local.in_flight).sum();
             // A backlog at one backend must not keep a page from the others.
             if is_witness && (own.is_page() || self.group.has_affinity) {
@@ -458,9 +474,11 @@ impl LimitState {
                 || holds_page
                     && self.witnesses.since_prompt() > UNCONFIRMED_MAX + self.pace().round()
         } else {
-            let had_queue = self.last.queued.is_some() && self.witnesses.has_late_url();
-            outage > FIRST_OUTAGE_MAX && (had_queue || self.has_suspect(0.2))
-                || had_queue && self.has_long_delay()
+            let late_pages = self.witnesses.late_pages(&self.sources);
+            let expects_queue = self.last.queued.is_some() && self.witnesses.has_late_url()
+                || self.slowdowns.excludes_any(late_pages);
+            outage > FIRST_OUTAGE_MAX && (expects_queue || self.has_suspect(0.2))
+                || expects_queue && self.has_long_delay()
                 || self.witnesses.has_growing_queue(self.group.has_affinity)
                 || self.witnesses.losses_for() > LOSSES_MAX
                     && !self.witnesses.are_only_polls_late(&self.sources)
@@ -480,7 +498,7 @@ impl LimitState {
         self.requests.mark_backlog();
         self.witnesses
             .choose(&self.sources, &self.caps, self.last.delay);
-        let drain = BacklogDrain::new(self.last.delay, self.is_active());
+        let drain = BacklogDrain::new(self.last.delay, self.is_active(), self.group.has_affinity);
         let drain = self.drain.insert(drain);
         drain.hold(&self.sources, &self.witnesses, &mut self.caps);
     }
@@ -536,7 +554,8 @@ impl LimitState {
                 .get(single)
                 .usual_load(delay.min(1.5 * self.last.delay));
             self.open_caps(BTreeSet::new());
-            self.caps.suspect(single, needed / 4.0);
+            self.caps
+                .suspect(single, needed / 4.0, self.witnesses.traffic(&self.sources));
         } else {
             // Backends that are full too would get a backlog of minutes from a larger estimate.
             let least = drain.probe_delay().map_or(delay, |least| least.min(delay));
@@ -572,6 +591,7 @@ impl LimitState {
         );
         self.caps
             .protect_victims(&self.sources, self.usual.is_young());
+        self.caps.shrink_slow_floods(&self.sources);
         if self.caps.is_settling(self.pace(), &self.peers) {
             return self.witnesses.forget_delay();
         }
@@ -619,7 +639,11 @@ impl LimitState {
         {
             return;
         }
-        if !self.caps.cut(&self.sources, &self.witnesses, delay) {
+        if self.caps.cut(&self.sources, &self.witnesses, delay) {
+            return;
+        }
+        self.caps.cap_slow_clients(&self.sources);
+        if self.last.queued.is_none() || self.witnesses.delayed_for() >= SLOWDOWN_MIN {
             self.slowdowns
                 .tolerate(self.witnesses.late_pages(&self.sources));
             self.caps.forgive();

@@ -204,7 +204,7 @@ impl CountedFlows {
 
     /// Reports whether a client carries the requests of others: it is the only one, or usually
     /// sends a good part of all, to several URL classes.
-    fn is_proxy(&self, client: u16) -> bool {
+    pub(super) fn is_proxy(&self, client: u16) -> bool {
         let rate = |flow: &CountedFlow| flow.usual.sent;
         let all: f32 = self.flows.values().map(rate).sum();
         let (own, others): (Vec<_>, Vec<_>) = self

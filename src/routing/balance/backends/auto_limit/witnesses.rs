@@ -19,6 +19,9 @@ const SILENCE: f32 = 8.0;
 /// A shorter delay causes no cut unless clients give up. Busy backends have one all day.
 const HARMLESS_DELAY: f32 = 0.3;
 
+/// Learning hardly slows down for a shorter one.
+const SHORT_DELAY: f32 = 0.5;
+
 #[derive(Default)]
 pub(super) struct Witnesses {
     witnesses: BTreeSet<LoadSource>,
@@ -131,6 +134,14 @@ impl Witnesses {
         frequent.map(SourceTraffic::time).reduce(f32::max)
     }
 
+    /// Returns by how many times its usual time each page has at least become slower.
+    pub(super) fn stretch(&self, sources: &Sources) -> f32 {
+        let pages = self.traffic(sources).filter(|own| own.is_page());
+        let factors =
+            pages.filter_map(|own| Some(own.time() / own.usual.mean_time().max(own.base?)));
+        factors.reduce(f32::min).unwrap_or(1.0) - 1.0
+    }
+
     pub(super) fn verdict(&self) -> PageVerdict {
         self.verdict
     }
@@ -215,6 +226,8 @@ impl Witnesses {
             PageVerdict::Prompt if self.startup.has_delay(sources) => 0.05,
             PageVerdict::Prompt => 1.0,
             PageVerdict::Unclear => 0.2,
+            // A busy site would otherwise stay young for hours.
+            PageVerdict::Delayed(delay) if delay < SHORT_DELAY && self.losses_for == 0.0 => 0.2,
             PageVerdict::Delayed(_) => 0.02,
         }
     }
@@ -306,6 +319,12 @@ impl Witnesses {
             });
             self.doubtful.extend(pages.map(SourceTraffic::source));
         }
+        // The probes of a client would wait behind all users of its URL class.
+        if are_clients {
+            let doubtful = self.doubtful.iter().map(|source| sources.get(*source));
+            let pages = doubtful.filter(|own| own.client.is_none() && own.is_page());
+            self.witnesses.extend(pages.map(|own| own.source()));
+        }
     }
 
     /// Adds the pages that were only sometimes late, because there was a queue.
@@ -339,10 +358,7 @@ impl Witnesses {
     ) -> Option<LoadSource> {
         // The clients of its URL class would wait for its cap.
         let pages = sources.all().filter(|own| {
-            own.is_page()
-                && !own.may_be_polls()
-                && own.usual.sent > 0.05
-                && !self.contains(LoadSource::Url(own.url))
+            own.may_be_short() && own.usual.sent > 0.05 && !self.contains(LoadSource::Url(own.url))
         });
         let others: BTreeSet<_> = pages
             .map(SourceTraffic::source)

@@ -304,11 +304,7 @@ impl AttemptProgress {
                 }
             }
             _ => {
-                // With errors, a backend is the last resort, and on a quiet node it would stay idle
-                // for minutes after the backlog of a flood.
-                let has_backlog =
-                    || self.meets_overload(group, now) || group.queue().waiting.has_adaptive_caps();
-                if !is_given_up(outcome) || !has_backlog() {
+                if !is_given_up(outcome) || !self.meets_overload(group, now) {
                     self.observe(group, backend, true, None, now);
                 }
             }

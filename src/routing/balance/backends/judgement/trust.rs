@@ -77,6 +77,10 @@ const ERRORS_HANDICAP_MAX: f32 = 16.0;
 /// A backend with errors is broken if it has had no good response for this long.
 const BROKEN_AFTER_MILLIS: u32 = 250;
 
+/// That is forgotten after this long without a result. On a quiet node, its few picks would leave it
+/// idle for minutes, however busy the others are.
+const BROKEN_FOR_MILLIS: u32 = 4000;
+
 /// For how long a failure counts as recent.
 const RECENT_MILLIS: u32 = 2000;
 
@@ -213,13 +217,17 @@ impl Reputation {
     pub(crate) fn handicap(&self, trust_needed: f32, now_micros: u64) -> f32 {
         if self.trust() >= trust_needed {
             1.0
-        } else if self.excess_errors().is_some()
-            && self.last_good.age(MilliStamp::from_micros(now_micros)) > BROKEN_AFTER_MILLIS
-        {
+        } else if self.is_broken(MilliStamp::from_micros(now_micros)) {
             LAST_RESORT
         } else {
             HANDICAP / (1.0 - self.errors.get()).clamp(1.0 / ERRORS_HANDICAP_MAX, 1.0)
         }
+    }
+
+    fn is_broken(&self, now: MilliStamp) -> bool {
+        self.excess_errors().is_some()
+            && self.last_good.age(now) > BROKEN_AFTER_MILLIS
+            && self.unobserved_millis(now) < BROKEN_FOR_MILLIS
     }
 
     #[inline]

@@ -164,6 +164,14 @@ impl<T> FairOrder<T> {
         })
     }
 
+    /// Returns the key with the most entries, if it has several times as many as the fifth.
+    pub(crate) fn dominant_key(&self) -> Option<KeyIndex> {
+        let mut keys = self.by_length.iter().rev();
+        let &(longest, _, key) = keys.next()?;
+        let fifth = keys.nth(3).map_or(1, |(length, ..)| *length);
+        (longest > 3 * fifth + 1).then_some(key)
+    }
+
     /// Adds a new entry. A key that already waits keeps its turn if that is earlier. So does one
     /// that was served: otherwise the key with the most requests would always be the newest.
     pub(crate) fn push(&mut self, key: KeyIndex, url: KeyIndex, rank: Rank, number: u64, entry: T) {

@@ -447,6 +447,14 @@ impl<H> QueueScheduler<H> {
         self.adaptive_caps.take_waits()
     }
 
+    pub(crate) fn dominant_clients(&self) -> Vec<KeyIndex> {
+        let orders = self
+            .subqueues
+            .values()
+            .flat_map(|subqueue| &subqueue.waiting);
+        orders.filter_map(FairOrder::dominant_key).collect()
+    }
+
     pub(crate) fn waits_for_adaptive_cap(&self, claim: &Claim) -> bool {
         self.adaptive_caps.is_reached(claim.key(), &self.loads)
             || self.adaptive_caps.is_reached(claim.url(), &self.loads)

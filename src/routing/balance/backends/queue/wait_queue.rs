@@ -168,6 +168,15 @@ impl WaitQueue {
         }
     }
 
+    /// Returns the clients that have far more requests waiting than the others, under such caps.
+    pub(crate) fn dominant_clients(&self) -> Vec<KeyIndex> {
+        if self.has_adaptive_caps() {
+            self.lock().dominant_clients()
+        } else {
+            Vec::new()
+        }
+    }
+
     /// Returns whether this client or URL class has reached a cap of the adaptive limit.
     pub(crate) fn waits_for_adaptive_cap(&self, claim: &Claim) -> bool {
         self.has_adaptive_caps() && self.lock().waits_for_adaptive_cap(claim)
