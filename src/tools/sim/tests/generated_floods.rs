@@ -283,6 +283,20 @@ fn hard_sites_keep_the_guarantee_with_other_requests() {
         (Onset::AfterStart, 30_045, 5),
         (Onset::PollsTurnIntoWork, 12_543, 3),
         (Onset::Surge, 189, 4),
+        // A slowdown was accepted from the times of a backlog, or for pages that were prompt.
+        (Onset::CostlierRequests, 2_002_648, 3),
+        (Onset::CostlierRequests, 2_002_431, 10),
+        (Onset::CostlierRequests, 700_153, 5),
+        (Onset::PollsTurnIntoWork, 2_000_848, 0),
+        (Onset::RareAndCostly, 2_001_998, 21),
+        // A slow flood got a floor, grew as if it were long polls, or hid in the URL of a page.
+        (Onset::CostlierRequests, 800_579, 9),
+        (Onset::PollsTurnIntoWork, 2_000_090, 14),
+        (Onset::PollsTurnIntoWork, 900_180, 6),
+        (Onset::RareAndCostly, 900_059, 0),
+        (Onset::AfterStart, 2_002_283, 0),
+        // One of two backends stayed idle for 200 seconds after its errors.
+        (Onset::RotatingUrls, 2_000_848, 0),
     ] {
         let (text, policy) = draw_scenario(site, onset);
         let outage = longest_outage(&load(&text), policy, site + 1_000_003 * run);

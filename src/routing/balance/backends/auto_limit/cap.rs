@@ -103,6 +103,11 @@ impl SourceCap {
         self.floor > 0.0
     }
 
+    /// Reports whether its source is known to be a page, or to do harm.
+    pub(super) fn is_judged(&self) -> bool {
+        self.has_floor() || self.is_flood || self.harmful.is_some()
+    }
+
     pub(super) fn is_above_floor(&self) -> bool {
         self.size > self.floor
     }

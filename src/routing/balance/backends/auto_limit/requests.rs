@@ -16,6 +16,9 @@ const SLOW_UPLOAD: f64 = 0.5;
 /// to the wait of the next, or the probes would keep a queue alive by themselves.
 const PARKING_INTERVAL: f64 = 3.0;
 
+/// That wait stops growing at this many, or a client with slow requests could prolong it at will.
+const PARKING_STEPS: u32 = 6;
+
 /// The number by which all nodes and processes know a URL class.
 pub(super) type UrlId = u32;
 
@@ -173,8 +176,8 @@ impl SentRequests {
         for (&number, request) in self.requests.range_mut(self.backlog_end + 1..) {
             let url = request.flow.url;
             let earlier = stuck.entry(url).or_default();
-            let wait = PARKING_INTERVAL * f64::from((*earlier).max(1));
-            *earlier += u32::from(request.is_stuck);
+            let wait = PARKING_INTERVAL * f64::from((*earlier).clamp(1, PARKING_STEPS));
+            *earlier += u32::from(request.is_stuck && request.is_late);
             request.is_stuck |= self.newest_prompt.get(&url) > Some(&number);
             if request.is_late
                 && !request.is_stuck

@@ -94,7 +94,7 @@ impl CapSaturation {
 
     /// Returns how long its last request took, if that has ended after its backlog.
     pub(super) fn last_time(self) -> Option<f32> {
-        self.is_current().then_some(self.last)
+        (self.last > 0.0).then_some(self.last)
     }
 
     /// Returns their time without a queue, as far as that is known.

@@ -29,6 +29,10 @@ struct Slowdown {
 }
 
 impl Slowdowns {
+    pub(super) fn is_empty(&self) -> bool {
+        self.urls.is_empty()
+    }
+
     /// Accepts what a drain has left: the `pages` are slower by at least this `delay`.
     pub(super) fn accept<'a>(
         &mut self,
@@ -71,7 +75,7 @@ impl Slowdowns {
         &self,
         mut pages: impl Iterator<Item = &'a SourceTraffic>,
     ) -> bool {
-        !self.urls.is_empty()
+        self.urls.keys().any(|source| source.client().is_none())
             && pages.any(|own| own.client.is_none() && !self.urls.contains_key(&own.source()))
     }
 

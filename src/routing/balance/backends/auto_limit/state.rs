@@ -47,6 +47,9 @@ const LASTING_DELAY: f32 = 15.0;
 /// After a queue, a delay must last this long to be accepted. The times of the backlog fade slowly.
 const SLOWDOWN_MIN: f32 = 5.0;
 
+/// Waiting alone gets a client a cap only while fewer have one, so that there is room for floods.
+const WAITING_CLIENTS_MAX: usize = 16;
+
 /// A drain also starts if pages are held back, and none has been prompt for this long.
 const UNCONFIRMED_MAX: f32 = 20.0;
 
@@ -313,11 +316,14 @@ impl LimitState {
     /// Gives their own caps to `clients` with many waiting requests. Those would otherwise all be
     /// sent when the cap of their URL class grows.
     pub(super) fn cap_clients(&mut self, clients: &[KeyIndex]) {
-        let size = f32::from(self.drain.is_none());
+        // Before its first review, a new process would not recognise a proxy.
+        if !self.is_active() || self.sources.all().next().is_none() {
+            return;
+        }
+        let cap = SourceCap::new(f32::from(self.drain.is_none()), false);
         for client in clients.iter().map(|key| key.to_bits()) {
-            if self.is_active() && !self.traffic.is_proxy(client) {
-                self.caps
-                    .insert(LoadSource::Client(client), SourceCap::new(size, false));
+            if self.caps.clients().count() < WAITING_CLIENTS_MAX && !self.traffic.is_proxy(client) {
+                self.caps.insert(LoadSource::Client(client), cap);
             }
         }
     }
@@ -409,10 +415,11 @@ impl LimitState {
         } else if self.group.has_fixed_limit {
             counted.saturating_sub(own.local.in_flight as u32)
         } else {
-            // A client must not escape the cap of a flood by becoming heavy.
+            // Clients must not escape the cap of a flood by becoming heavy in turn.
             let clients = self.sources.clients().filter(|client| {
+                let own = self.caps.get(client.source());
                 source == LoadSource::Url(client.url)
-                    && (!cap.is_flood() || self.caps.contains(client.source()))
+                    && (!cap.is_flood() || own.is_some_and(SourceCap::is_judged))
             });
             let mut exempt: f32 = clients.map(|client| client.local.in_flight).sum();
             // A backlog at one backend must not keep a page from the others.
@@ -591,7 +598,10 @@ impl LimitState {
         );
         self.caps
             .protect_victims(&self.sources, self.usual.is_young());
-        self.caps.shrink_slow_floods(&self.sources);
+        // Otherwise the users leave for reasons of their own, or to get a flood cut.
+        if !self.slowdowns.is_empty() || self.witnesses.verdict() != PageVerdict::Prompt {
+            self.caps.shrink_slow_floods(&self.sources);
+        }
         if self.caps.is_settling(self.pace(), &self.peers) {
             return self.witnesses.forget_delay();
         }

@@ -417,3 +417,26 @@ impl SharedReputation {
         &self.chunk[self.at]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// On a quiet node, it stayed idle for minutes while its peer was overloaded.
+    #[test]
+    fn backend_is_the_last_resort_only_while_its_errors_are_recent() {
+        let reputation = Reputation::default();
+        let error = ResultDeviation {
+            errors: 1.0,
+            time: None,
+            variance: 0.0,
+            is_consecutive: false,
+        };
+        for _ in 0..10 {
+            reputation.observe(error, 1.0, MilliStamp::from_micros(10_000_000));
+        }
+        assert!(reputation.handicap(0.5, 11_000_000) >= LAST_RESORT);
+        let later = reputation.handicap(0.5, 15_000_000);
+        assert!(later > HANDICAP && later <= HANDICAP * ERRORS_HANDICAP_MAX);
+    }
+}

@@ -168,7 +168,7 @@ impl<T> FairOrder<T> {
     pub(crate) fn dominant_key(&self) -> Option<KeyIndex> {
         let mut keys = self.by_length.iter().rev();
         let &(longest, _, key) = keys.next()?;
-        let fifth = keys.nth(3).map_or(1, |(length, ..)| *length);
+        let fifth = keys.take(4).last().map_or(1, |(length, ..)| *length);
         (longest > 3 * fifth + 1).then_some(key)
     }
 
@@ -273,5 +273,36 @@ impl<T> WaitingKey<T> {
     fn length_entry(&self, key: KeyIndex) -> Option<(usize, Reverse<u64>, KeyIndex)> {
         let (oldest, _) = self.entries.first_key_value()?;
         Some((self.entries.len(), Reverse(*oldest), key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_dominant_only_with_far_more_entries_than_the_others() {
+        for (lengths, is_dominant) in [
+            (&[4][..], false),
+            (&[5], true),
+            (&[9, 8], false),
+            (&[9, 8, 8, 8, 2], true),
+            (&[9, 8, 8, 8, 3, 1], false),
+        ] {
+            let mut order = FairOrder::default();
+            let mut numbers = 0..;
+            for (client, &length) in (0..).zip(lengths) {
+                let key = KeyIndex::client_from_bits(client).unwrap();
+                let rank = Rank {
+                    in_flight: 0,
+                    turn: Turn::Newest(Reverse(0)),
+                };
+                for number in numbers.by_ref().take(length) {
+                    order.push(key, key, rank, number, ());
+                }
+            }
+            let expected = KeyIndex::client_from_bits(0).filter(|_| is_dominant);
+            assert_eq!(order.dominant_key(), expected, "{lengths:?}");
+        }
     }
 }
