@@ -360,6 +360,30 @@ fn url_that_turns_costly_at_its_usual_rate_is_held_back() {
     }
 }
 
+/// The probes of the page waited behind those of the URL, which passed for a slowdown.
+#[test]
+#[ignore = "takes a while"]
+fn costly_url_is_found_on_backends_with_a_single_worker() {
+    let url = "url = 5, keys = 200, rate = 1, measured = false";
+    let scenario = load(&format!(
+        "warmup = '0s'\nduration = '{END}s'\n{quick}\n\
+         backends = [{{ count = 2, capacity = 1, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 2, patience = '3s', kind = [\n\
+         {{ name = 'hits', {url}, lasts = '{ONSET}s', {quick} }},\n\
+         {{ name = 'misses', {url}, at = '{ONSET}s', lasts = '300s', {} }}] }}\n\
+         group.requests_max = 'auto'",
+        work(5.0, 0.1),
+        quick = work(0.15, 0.3),
+    ));
+    for seed in 1..=12 {
+        let outage = longest_outage(&scenario, "adaptive", seed);
+        assert!(
+            outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
+            "seed {seed}: {outage:?}"
+        );
+    }
+}
+
 /// In the long queue, its requests took no longer than the pages. The main page was capped instead.
 #[test]
 #[ignore = "takes a while"]

@@ -226,7 +226,7 @@ impl SourceCap {
     pub(super) fn is_wasted(&self, own: &SourceTraffic) -> bool {
         self.harmful.is_some_and(|load| self.size > load.max(4.0))
             && self.request_time(own) > VERY_SLOW
-            && self.saturation.unloaded_time() < WORK_TIME_MAX
+            && (self.saturation.unloaded_time() < WORK_TIME_MAX || own.is_newly_abandoned())
             && own.recent.lost > 0.7 * own.recent.sent
     }
 

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cap::SourceCap;
-use super::caps::SourceCaps;
+use super::caps::{QUICK, SourceCaps};
 use super::counts::RequestCounts;
 use super::peers::PeerReports;
 use super::requests::late_after;
@@ -34,6 +34,10 @@ const UNMEASURED_DELAY_MAX: f32 = 3.0;
 const ROUND_MAX: f32 = 10.0;
 const ROUND_SHARE: f32 = 0.25;
 
+/// Witnesses take turns from this delay on. A turn lasts at least the second time.
+const TURN_DELAY: f32 = 1.0;
+const TURN_MIN: f32 = 0.5;
+
 #[derive(Default)]
 pub(super) struct BacklogDrain {
     /// By how much the witnesses were delayed at its start.
@@ -45,6 +49,18 @@ pub(super) struct BacklogDrain {
     has_affinity: bool,
     backlog: DrainBacklog,
     probes: DrainProbes,
+    turns: ProbeTurns,
+}
+
+/// Lets the least delayed witness probe first. Another may have turned costly, and on backends with
+/// a single worker all probes would wait behind its own, which looks like a slowdown.
+#[derive(Default)]
+struct ProbeTurns {
+    /// The responses of each witness, from just before the drain until the backlog has gone.
+    responses: BTreeMap<LoadSource, RequestCounts>,
+    /// The witnesses that come second, and the age of the drain when their turn began.
+    later: BTreeSet<LoadSource>,
+    began: Option<f32>,
 }
 
 /// The requests from before the drain.
@@ -131,7 +147,9 @@ impl BacklogDrain {
     /// Sets the caps of all sources, including those that have appeared since the start.
     pub(super) fn hold(&self, sources: &Sources, witnesses: &Witnesses, caps: &mut SourceCaps) {
         for (source, own) in sources.iter() {
-            let probes = if witnesses.contains(source) {
+            let probes = if self.turns.later.contains(&source) {
+                self.turns.later_slots()
+            } else if witnesses.contains(source) {
                 self.witness_slots(own, witnesses.traffic(sources))
             } else if !caps.contains(source) && self.bypasses_queue(own) {
                 continue;
@@ -155,7 +173,11 @@ impl BacklogDrain {
         seconds: f32,
     ) -> Option<Conclusion> {
         let work = self.backlog.find_work(sources, caps);
-        let has_ended = self.backlog.record(&work);
+        if self.backlog.gone_at.is_none() {
+            self.turns
+                .order(witnesses.traffic(sources), self.has_affinity);
+        }
+        let has_ended = self.backlog.record(&work) && self.turns.are_later_ones_idle(sources);
         let probing = witnesses.traffic(sources);
         let new: RequestCounts = probing.clone().map(|own| own.all.new).sum();
         let in_flight: f32 = probing
@@ -197,6 +219,10 @@ impl BacklogDrain {
         };
         if let Some(gone_at) = self.backlog.gone_at {
             self.probes.record_clean(probing, self.age - gone_at, pace);
+            let is_overdue = self.age > gone_at + late_after(pace.time) + TURN_MIN;
+            if self.probes.clean.late > 0.5 || is_overdue && !self.probes.had_prompt() {
+                self.turns.began.get_or_insert(self.age);
+            }
         }
         let capped = witnesses
             .traffic(sources)
@@ -245,12 +271,14 @@ impl BacklogDrain {
         } = self.probes;
         let prompt: f32 = self.probes.prompt.values().sum();
         let judged_after = late_after(pace.time) + peers.lag();
+        let have_all_probed =
+            self.probes.had_prompt() || self.turns.are_over(self.age - judged_after - TURN_MIN);
         let is_over = self.backlog.gone_at.is_some_and(|gone_at| {
             let waited = self.age - gone_at - judged_after;
             let has_waited = clean.late > 1.5
                 && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
                 || waited > judged_after + 4.0 * pace.interval + 2.0;
-            has_waited && self.has_measured(self.age - gone_at)
+            has_waited && self.has_measured(self.age - gone_at) && have_all_probed
         });
         if prompt > 1.5 && self.age > judged_after + 0.5
             || is_over && (self.probes.had_prompt() || clean.late < 0.5)
@@ -286,8 +314,10 @@ impl BacklogDrain {
         let replaced = (self.silence / SILENCE_MAX).floor();
         // The earlier ones have waited behind the backlog. More would fill a small backend.
         let clean = match self.backlog.gone_at {
-            Some(_) => 3usize.saturating_sub(witnesses.count()) as f32,
-            None => 0.0,
+            Some(_) if self.turns.later.is_empty() => {
+                3usize.saturating_sub(witnesses.count()) as f32
+            }
+            _ => 0.0,
         };
         first + replaced + clean
     }
@@ -297,6 +327,59 @@ impl BacklogDrain {
         own.recent.prompt > 1.0
             && own.recent.late_share() < own.tolerance.late + 0.2
             && own.time() < 0.6 * self.delay
+    }
+}
+
+impl ProbeTurns {
+    fn order<'a>(
+        &mut self,
+        witnesses: impl Iterator<Item = &'a SourceTraffic>,
+        has_affinity: bool,
+    ) {
+        let mut delays = BTreeMap::new();
+        // A slow page needs too long for a turn, and short polls are late by chance.
+        let is_quick = |own: &&SourceTraffic| {
+            own.is_page() && !own.is_irregular() && own.usual.mean_time() < QUICK
+        };
+        for own in witnesses.filter(is_quick) {
+            let counts = self.responses.entry(own.source());
+            let counts = counts.and_modify(|counts| *counts += own.all.new);
+            if let Some((time, base)) = counts.or_insert(own.recent).typical_time().zip(own.base) {
+                delays.insert(own.source(), time - base);
+            }
+        }
+        let least = delays.values().copied().fold(f32::MAX, f32::min);
+        // A short delay is soon over. With affinity, the probes also serve the idle backends.
+        let margin = if has_affinity || least < TURN_DELAY {
+            TURN_DELAY
+        } else {
+            0.0
+        };
+        delays.retain(|_, delay| *delay > least + margin);
+        self.later = delays.into_keys().collect();
+    }
+
+    /// Their last requests may count for clients by now.
+    fn are_later_ones_idle(&self, sources: &Sources) -> bool {
+        let is_later = |source| self.later.contains(&source);
+        sources
+            .all()
+            .filter(|own| is_later(own.source()) || is_later(LoadSource::Url(own.url)))
+            .all(|own| own.all.in_flight < 0.5)
+    }
+
+    /// Returns the probes of a witness that comes second. Of two, one finds an idle backend.
+    fn later_slots(&self) -> f32 {
+        match self.began {
+            None => 0.0,
+            Some(_) if self.later.len() == 1 => 2.0,
+            Some(_) => 1.0,
+        }
+    }
+
+    /// Reports whether the turn of each witness had begun at this `age` of the drain.
+    fn are_over(&self, age: f32) -> bool {
+        self.later.is_empty() || self.began.is_some_and(|began| began < age)
     }
 }
 

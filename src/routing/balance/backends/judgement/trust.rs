@@ -77,8 +77,8 @@ const ERRORS_HANDICAP_MAX: f32 = 16.0;
 /// A backend with errors is broken if it has had no good response for this long.
 const BROKEN_AFTER_MILLIS: u32 = 250;
 
-/// That is forgotten after this long without a result. On a quiet node, its few picks would leave it
-/// idle for minutes, however busy the others are.
+/// That ends after this long without a result. On a quiet node, its few picks would leave it idle
+/// for minutes, however busy the others are.
 const BROKEN_FOR_MILLIS: u32 = 4000;
 
 /// For how long a failure counts as recent.
@@ -217,17 +217,22 @@ impl Reputation {
     pub(crate) fn handicap(&self, trust_needed: f32, now_micros: u64) -> f32 {
         if self.trust() >= trust_needed {
             1.0
-        } else if self.is_broken(MilliStamp::from_micros(now_micros)) {
+        } else if self.is_broken(now_micros) {
             LAST_RESORT
         } else {
             HANDICAP / (1.0 - self.errors.get()).clamp(1.0 / ERRORS_HANDICAP_MAX, 1.0)
         }
     }
 
-    fn is_broken(&self, now: MilliStamp) -> bool {
+    fn is_broken(&self, now_micros: u64) -> bool {
         self.excess_errors().is_some()
-            && self.last_good.age(now) > BROKEN_AFTER_MILLIS
-            && self.unobserved_millis(now) < BROKEN_FOR_MILLIS
+            && self.last_good.age(MilliStamp::from_micros(now_micros)) > BROKEN_AFTER_MILLIS
+            && !self.is_stale(now_micros)
+    }
+
+    /// Reports whether the backend has had no result for some seconds, and may have recovered.
+    pub(crate) fn is_stale(&self, now_micros: u64) -> bool {
+        self.unobserved_millis(MilliStamp::from_micros(now_micros)) >= BROKEN_FOR_MILLIS
     }
 
     #[inline]

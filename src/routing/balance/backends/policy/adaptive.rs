@@ -223,7 +223,12 @@ impl<'c> Scorer<'c> {
     #[inline]
     fn score(&self, index: u32) -> f32 {
         let reputation = self.choice.policy.reputation(index);
-        (Self::IDLE + self.load(index)) * reputation.handicap(self.trust_needed, self.now_micros)
+        let handicap = reputation.handicap(self.trust_needed, self.now_micros);
+        // After a backlog, the probes of a drain would all wait at the one backend that is trusted.
+        let is_excused = unlikely(handicap > 1.0)
+            && reputation.is_stale(self.now_micros)
+            && self.choice.group.queue().waiting.has_adaptive_caps();
+        (Self::IDLE + self.load(index)) * if is_excused { 1.0 } else { handicap }
     }
 
     /// Returns the load of a backend relative to its weight. Without reports, each other node is

@@ -168,8 +168,8 @@ impl<T> FairOrder<T> {
     pub(crate) fn dominant_key(&self) -> Option<KeyIndex> {
         let mut keys = self.by_length.iter().rev();
         let &(longest, _, key) = keys.next()?;
-        let fifth = keys.take(4).last().map_or(1, |(length, ..)| *length);
-        (longest > 3 * fifth + 1).then_some(key)
+        let fifth = keys.take(4).map(|(length, ..)| *length).min();
+        (longest > 3 * fifth.unwrap_or(1) + 1).then_some(key)
     }
 
     /// Adds a new entry. A key that already waits keeps its turn if that is earlier. So does one
