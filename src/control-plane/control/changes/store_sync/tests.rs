@@ -203,7 +203,11 @@ async fn backend_drained_at_another_node_drains_here_without_a_new_table() {
     let drained = backends
         .find(|backend| key.ends_with(&*backend.id))
         .unwrap();
-    assert_eq!(drained.standing.word().state(), BackendState::Drain);
+    // The state follows its epoch, because it waits for the workers to adopt the previous table.
+    run_until(&mut node.control, |_| {
+        drained.standing.word().state() == BackendState::Drain
+    })
+    .await;
     assert_eq!(view.table.epoch, Epoch::from_revision(2));
     assert_eq!(
         node.control.handle.snapshot().epoch,
