@@ -52,13 +52,18 @@ fn work(seconds: f64, sigma: f64) -> String {
 
 /// Returns a site that needs up to half of its workers, and a flood that needs more than all.
 fn draw_scenario(seed: u64, onset: Onset) -> (String, &'static str) {
+    draw_site(seed, onset, None)
+}
+
+/// Does the same, but with this `capacity` in each backend if it is set.
+fn draw_site(seed: u64, onset: Onset, capacity: Option<u32>) -> (String, &'static str) {
     let mut choices = Choices(Rng::new(!seed, Purpose::Kinds));
     let nodes = choices.one_of(&[1, 1, 3, 5, 10]);
     let backends = choices.one_of(&[1, 2, 3]);
-    let capacity = match onset {
+    let capacity = capacity.unwrap_or(match onset {
         Onset::RareAndCostly => choices.one_of(&[2, 2, 4]),
         _ => choices.one_of(&[4, 8, 16]),
-    };
+    });
     let workers = f64::from(backends * capacity);
     let page: f64 = choices.one_of(&[0.08, 0.2, 0.4, 1.0, 2.0]);
     let sigma = choices.one_of(&[0.3, 0.3, 0.6]);
@@ -205,7 +210,8 @@ fn rate_in_flood(scenario: &Scenario) -> f64 {
 }
 
 /// Runs seeds that have failed before, or else `WEIR_SEEDS` of them from `WEIR_SEED`. Quiet sites
-/// fail most often, so `WEIR_RATE_MAX` skips those with more requests a second.
+/// fail most often, so `WEIR_RATE_MAX` skips those with more requests a second. `WEIR_WORKERS` sets
+/// the workers of each backend.
 #[test]
 #[ignore = "takes a while"]
 fn generated_floods_do_not_crowd_out_the_pages() {
@@ -257,7 +263,8 @@ fn generated_floods_do_not_crowd_out_the_pages() {
             (first..first + number("WEIR_SEEDS").unwrap_or(1)).collect()
         });
         for seed in seeds {
-            let (text, policy) = draw_scenario(seed, onset);
+            let workers = number("WEIR_WORKERS").map(|count| count as u32);
+            let (text, policy) = draw_site(seed, onset, workers);
             let scenario = load(&text);
             if number("WEIR_RATE_MAX").is_some_and(|max| rate_in_flood(&scenario) > max as f64) {
                 continue;
@@ -295,6 +302,8 @@ fn hard_sites_keep_the_guarantee_with_other_requests() {
         (Onset::PollsTurnIntoWork, 900_180, 6),
         (Onset::RareAndCostly, 900_059, 0),
         (Onset::AfterStart, 2_002_283, 0),
+        // Beside the backlog on shared CPUs, two pages passed for floods.
+        (Onset::PollsTurnIntoWork, 300_080, 40),
         // One of two backends stayed idle for 200 seconds after its errors.
         (Onset::RotatingUrls, 2_000_848, 0),
     ] {
@@ -360,28 +369,71 @@ fn url_that_turns_costly_at_its_usual_rate_is_held_back() {
     }
 }
 
-/// The probes of the page waited behind those of the URL, which passed for a slowdown.
+/// The probes of the page waited behind those of the URL, which passed for a slowdown. At the
+/// higher rate, weir also stopped waiting for a backlog of over two minutes.
 #[test]
 #[ignore = "takes a while"]
 fn costly_url_is_found_on_backends_with_a_single_worker() {
-    let url = "url = 5, keys = 200, rate = 1, measured = false";
-    let scenario = load(&format!(
-        "warmup = '0s'\nduration = '{END}s'\n{quick}\n\
-         backends = [{{ count = 2, capacity = 1, discipline = 'queue' }}]\n\
-         traffic = {{ rate = 2, patience = '3s', kind = [\n\
-         {{ name = 'hits', {url}, lasts = '{ONSET}s', {quick} }},\n\
-         {{ name = 'misses', {url}, at = '{ONSET}s', lasts = '300s', {} }}] }}\n\
-         group.requests_max = 'auto'",
-        work(5.0, 0.1),
-        quick = work(0.15, 0.3),
-    ));
-    for seed in 1..=12 {
-        let outage = longest_outage(&scenario, "adaptive", seed);
-        assert!(
-            outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
-            "seed {seed}: {outage:?}"
-        );
+    for (rate, seconds) in [(1, 5.0), (2, 6.0)] {
+        let url = format!("url = 5, keys = 200, rate = {rate}, measured = false");
+        let scenario = load(&format!(
+            "warmup = '0s'\nduration = '{END}s'\n{quick}\n\
+             backends = [{{ count = 2, capacity = 1, discipline = 'queue' }}]\n\
+             traffic = {{ rate = 2, patience = '3s', kind = [\n\
+             {{ name = 'hits', {url}, lasts = '{ONSET}s', {quick} }},\n\
+             {{ name = 'misses', {url}, at = '{ONSET}s', lasts = '300s', {} }}] }}\n\
+             group.requests_max = 'auto'",
+            work(seconds, 0.1),
+            quick = work(0.15, 0.3),
+        ));
+        for seed in (0..6).map(|run| 6 + 1_000_003 * run) {
+            let outage = longest_outage(&scenario, "adaptive", seed);
+            assert!(
+                outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
+                "rate {rate}, seed {seed}: {outage:?}"
+            );
+        }
     }
+}
+
+/// A database adds four seconds to all pages. They took turns although the backends had room, which
+/// prolonged the drain. In the last run, probes that were already late passed for prompt ones.
+#[test]
+#[ignore = "takes a while"]
+fn patient_clients_are_served_in_a_slowdown() {
+    let mut kinds = String::new();
+    for (url, rate) in [4.0, 6.0, 2.5, 4.0, 3.5].into_iter().enumerate() {
+        for (name, patience) in [("page", 10), ("app", 3)]
+            .into_iter()
+            .skip(usize::from(url == 0))
+        {
+            _ = writeln!(
+                kinds,
+                "{{ name = '{name} {url}', url = {url}, keys = 200, rate = {rate}, \
+                 patience = '{patience}s', measured = {} }},",
+                name == "page",
+            );
+        }
+    }
+    let scenario = load(&format!(
+        "warmup = '15s'\nduration = '45s'\n{}\n\
+         backends = [{{ count = 3, capacity = 2000, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 4, patience = '10s', kind = [\n{kinds}] }}\n\
+         failure = [{{ kind = 'slow', factor = 0.036, count = 3, at = '15s' }}]\n\
+         group.requests_max = 'auto'",
+        work(0.15, 0.25),
+    ));
+    let served = [0, 1, 2, 3, 4, 99]
+        .map(|index| {
+            run(
+                &scenario,
+                &weir(&scenario, "adaptive"),
+                1 + 1_000_003 * index,
+            )
+        })
+        .map(|result| result.availability());
+    assert!(served.iter().sum::<f64>() > 0.95 * 6.0, "{served:.3?}");
+    assert!(served.iter().all(|share| *share > 0.9), "{served:.3?}");
 }
 
 /// In the long queue, its requests took no longer than the pages. The main page was capped instead.

@@ -27,6 +27,9 @@ const FLOOD_START: f32 = 2.0;
 /// Slow floods shrink while the pages lose this share of their users, beyond the usual one.
 const LOST_SHARE: f32 = 0.4;
 
+/// Just after a drain, no source is judged by its times while the backlog exceeds this share.
+const BACKLOG_SHARE: f32 = 0.3;
+
 /// The most that a shared CPU is taken to add to a request, in multiples of its usual time.
 const STRETCH_MAX: f32 = 4.0;
 
@@ -39,6 +42,7 @@ pub(super) struct SourceCaps {
     /// The number of cuts in this series.
     cuts: usize,
     since_cut: f32,
+    since_drain: f32,
     /// The time since the requests in flight have fallen to the last cut.
     settled_for: Option<f32>,
     /// The witnesses whose prompt probes have ended the last drain.
@@ -108,6 +112,7 @@ impl SourceCaps {
             }
         }
         self.since_cut += seconds;
+        self.since_drain += seconds;
         let has_backlog = self.iter().any(|(source, cap)| {
             let own = sources.get(source);
             // Long polls would take a minute to end.
@@ -121,6 +126,7 @@ impl SourceCaps {
 
     /// Sets the cap of a source during a drain. `is_flood` counts only for a new one.
     pub(super) fn hold(&mut self, source: LoadSource, size: f32, is_flood: bool) {
+        self.since_drain = 0.0;
         self.insert(source, SourceCap::new(size, is_flood));
         if let Some(cap) = self.caps.get_mut(&source) {
             cap.resize(size);
@@ -493,13 +499,18 @@ impl SourceCaps {
             .map(|(source, _)| sources.get(source).load())
             .collect();
         let held_load: f32 = held.iter().sum();
+        // On a shared CPU, a backlog slows the other requests as if they had turned costly. A
+        // client could keep one for long with slow uploads.
+        let has_backlog = self.since_drain < WAIT_MAX && sources.backlog_share() > BACKLOG_SHARE;
         let stretch = witnesses.stretch(sources).min(STRETCH_MAX);
         let suspects = sources.iter().filter_map(|(source, own)| {
             let cap = self.get(source);
             let load = own.load();
             let is_held = cap.is_some_and(SourceCap::is_held);
             let is_flood = self.is_flood(source) && (is_held || load > 1.0)
-                || is_held && cap.is_some_and(|cap| has_turned_costly(cap, own, delay, stretch))
+                || is_held
+                    && !has_backlog
+                    && cap.is_some_and(|cap| has_turned_costly(cap, own, delay, stretch))
                 || (cap.is_none() || source.client().is_some()) && sources.stands_out(source);
             // Smaller sources must not be cut for the sake of one that fills the queue itself.
             let is_dominant = held.len() > 1 && load > 0.66 * held_load;

@@ -26,8 +26,8 @@ const SAMPLE_RATE: f32 = 200.0;
 const WEIGHT_MICROS_MAX: u64 = 1_000_000;
 
 /// While there is trouble, the response to an abandoned request is awaited for this long, because
-/// it shows when the backlog has gone.
-const ABANDONED_WAIT: Duration = Duration::from_secs(120);
+/// it shows when the backlog has gone. That is a little longer than the longest drain.
+const ABANDONED_WAIT: Duration = Duration::from_secs(210);
 
 /// The adaptive limit of a group that has the key.
 pub struct LimitController {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cap::SourceCap;
-use super::caps::{QUICK, SourceCaps};
+use super::caps::SourceCaps;
 use super::counts::RequestCounts;
 use super::peers::PeerReports;
 use super::requests::late_after;
@@ -34,9 +34,14 @@ const UNMEASURED_DELAY_MAX: f32 = 3.0;
 const ROUND_MAX: f32 = 10.0;
 const ROUND_SHARE: f32 = 0.25;
 
-/// Witnesses take turns from this delay on. A turn lasts at least the second time.
-const TURN_DELAY: f32 = 1.0;
-const TURN_MIN: f32 = 0.5;
+/// Backends that finish more of their backlog than this in a second have a worker for each probe.
+const TURNS_RATE_MAX: f32 = 10.0;
+
+/// A backlog of fewer requests says little about the workers.
+const SMALL_BACKLOG: f32 = 25.0;
+
+/// A turn lasts this much longer than its probes need to become late.
+const TURN_MARGIN: f32 = 0.5;
 
 #[derive(Default)]
 pub(super) struct BacklogDrain {
@@ -52,15 +57,27 @@ pub(super) struct BacklogDrain {
     turns: ProbeTurns,
 }
 
-/// Lets the least delayed witness probe first. Another may have turned costly, and on backends with
-/// a single worker all probes would wait behind its own, which looks like a slowdown.
+/// Lets one witness probe alone, and then the others. One of them may have turned costly, and on
+/// backends with a single worker all probes would wait behind its own, as if in a slowdown.
 #[derive(Default)]
 struct ProbeTurns {
-    /// The responses of each witness, from just before the drain until the backlog has gone.
-    responses: BTreeMap<LoadSource, RequestCounts>,
-    /// The witnesses that come second, and the age of the drain when their turn began.
-    later: BTreeSet<LoadSource>,
-    began: Option<f32>,
+    is_needed: bool,
+    /// For each witness, its responses and the sum of the silences before them.
+    responses: BTreeMap<LoadSource, (f32, f32)>,
+    turn: ProbeTurn,
+    /// For how long the probes of this turn have been alone in the backends.
+    alone_for: f32,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum ProbeTurn {
+    #[default]
+    NotBegun,
+    /// There is one witness. It may be the cause, so the other pages keep their probes.
+    Single,
+    Only(LoadSource),
+    AllBut(LoadSource),
+    Over,
 }
 
 /// The requests from before the drain.
@@ -74,6 +91,8 @@ struct DrainBacklog {
     largest: BTreeMap<LoadSource, f32>,
     largest_total: f32,
     left: f32,
+    /// The time since one of them has ended.
+    stalled_for: f32,
     /// The age of the drain when nearly all had ended, and when those of each source had.
     nearly_gone_at: Option<f32>,
     gone_at: Option<f32>,
@@ -122,7 +141,7 @@ impl BacklogDrain {
     /// Returns the delay of a slowdown, given that of the `recent` responses, which include the
     /// backlog. Probes that hang show none, but the backlog has taken about as long.
     pub(super) fn slowdown(&self, recent: f32) -> f32 {
-        let least = 0.7 * self.backlog_time();
+        let least = self.backlog_time();
         match self.probes.least_delay {
             Some(probes) => recent.max(least.min(2.0 * probes)).min(3.0 * probes + 0.5),
             None => recent.max(least),
@@ -147,12 +166,14 @@ impl BacklogDrain {
     /// Sets the caps of all sources, including those that have appeared since the start.
     pub(super) fn hold(&self, sources: &Sources, witnesses: &Witnesses, caps: &mut SourceCaps) {
         for (source, own) in sources.iter() {
-            let probes = if self.turns.later.contains(&source) {
-                self.turns.later_slots()
-            } else if witnesses.contains(source) {
-                self.witness_slots(own, witnesses.traffic(sources))
-            } else if !caps.contains(source) && self.bypasses_queue(own) {
+            let is_witness = witnesses.contains(source);
+            let probes = if !is_witness && !caps.contains(source) && self.bypasses_queue(own) {
                 continue;
+            } else if self.turns.must_wait(source) && self.silence < ROUND_MAX {
+                // After a longer silence, the probes of this turn may hang.
+                0.0
+            } else if is_witness {
+                self.witness_slots(own, witnesses.traffic(sources))
             } else if source.client().is_some() && !own.is_page() {
                 f32::from(self.idle > IDLE_MAX)
             } else {
@@ -173,11 +194,8 @@ impl BacklogDrain {
         seconds: f32,
     ) -> Option<Conclusion> {
         let work = self.backlog.find_work(sources, caps);
-        if self.backlog.gone_at.is_none() {
-            self.turns
-                .order(witnesses.traffic(sources), self.has_affinity);
-        }
-        let has_ended = self.backlog.record(&work) && self.turns.are_later_ones_idle(sources);
+        let has_ended = self.backlog.record(&work, seconds);
+        self.order_turns(sources, witnesses);
         let probing = witnesses.traffic(sources);
         let new: RequestCounts = probing.clone().map(|own| own.all.new).sum();
         let in_flight: f32 = probing
@@ -219,9 +237,12 @@ impl BacklogDrain {
         };
         if let Some(gone_at) = self.backlog.gone_at {
             self.probes.record_clean(probing, self.age - gone_at, pace);
-            let is_overdue = self.age > gone_at + late_after(pace.time) + TURN_MIN;
-            if self.probes.clean.late > 0.5 || is_overdue && !self.probes.had_prompt() {
-                self.turns.began.get_or_insert(self.age);
+            if !self.probes.had_prompt() && (in_flight > 0.0 || self.idle > IDLE_MAX) {
+                let is_overdue = self.age > gone_at + ROUND_MAX + ROUND_SHARE * self.backlog_time();
+                if is_overdue || self.turns.is_alone(&work) {
+                    self.turns
+                        .advance(witnesses.traffic(sources), peers.lag(), seconds);
+                }
             }
         }
         let capped = witnesses
@@ -238,6 +259,29 @@ impl BacklogDrain {
             self.probes.pace(witnesses.traffic(sources), pace),
             peers,
         )
+    }
+
+    /// Reports whether the probes could fill the backends. If those had room for a large backlog,
+    /// they would finish it all at once, in about the time of the delay.
+    fn may_have_few_workers(&self) -> bool {
+        let requests = self.backlog.largest_total;
+        self.backlog.nearly_gone_at.is_none()
+            && requests < TURNS_RATE_MAX * self.age
+            && (requests < SMALL_BACKLOG || self.age > 1.2 * self.delay + 1.0)
+    }
+
+    /// Decides whether the witnesses take turns, and which is first.
+    fn order_turns(&mut self, sources: &Sources, witnesses: &Witnesses) {
+        self.turns.record(witnesses.traffic(sources), self.silence);
+        self.turns.is_needed |= self.may_have_few_workers();
+        // With affinity, the probes also serve the idle backends while the backlog lasts.
+        let may_choose = match self.backlog.gone_at {
+            Some(_) => matches!(self.turns.turn, ProbeTurn::NotBegun),
+            None => !self.has_affinity,
+        };
+        if self.turns.is_needed && may_choose {
+            self.turns.choose_first(witnesses.traffic(sources));
+        }
     }
 
     /// Returns how long the requests from before have taken, if they have ended.
@@ -271,18 +315,24 @@ impl BacklogDrain {
         } = self.probes;
         let prompt: f32 = self.probes.prompt.values().sum();
         let judged_after = late_after(pace.time) + peers.lag();
-        let have_all_probed =
-            self.probes.had_prompt() || self.turns.are_over(self.age - judged_after - TURN_MIN);
+        let have_all_probed = self.probes.had_prompt() || self.turns.are_over();
         let is_over = self.backlog.gone_at.is_some_and(|gone_at| {
             let waited = self.age - gone_at - judged_after;
+            // Probes that were late before the backlog had gone show nothing until replaced.
+            let is_judged = self.idle > 0.0 || clean.late > 0.5 || self.probes.had_prompt();
             let has_waited = clean.late > 1.5
                 && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
-                || waited > judged_after + 4.0 * pace.interval + 2.0;
+                || (is_judged || waited > ROUND_MAX)
+                    && waited > judged_after + 4.0 * pace.interval + 2.0;
             has_waited && self.has_measured(self.age - gone_at) && have_all_probed
         });
         if prompt > 1.5 && self.age > judged_after + 0.5
             || is_over && (self.probes.had_prompt() || clean.late < 0.5)
         {
+            return Some(Conclusion::Queue);
+        }
+        // Backends that still work off their backlog after minutes have a queue.
+        if self.age > DRAIN_MAX && self.backlog.stalled_for < SILENCE_MAX && !is_over {
             return Some(Conclusion::Queue);
         }
         if is_over
@@ -314,9 +364,8 @@ impl BacklogDrain {
         let replaced = (self.silence / SILENCE_MAX).floor();
         // The earlier ones have waited behind the backlog. More would fill a small backend.
         let clean = match self.backlog.gone_at {
-            Some(_) if self.turns.later.is_empty() => {
-                3usize.saturating_sub(witnesses.count()) as f32
-            }
+            Some(_) if self.turns.are_over() => 3usize.saturating_sub(witnesses.count()) as f32,
+            Some(_) if self.turns.has_first_begun() => 1.0,
             _ => 0.0,
         };
         first + replaced + clean
@@ -331,55 +380,75 @@ impl BacklogDrain {
 }
 
 impl ProbeTurns {
-    fn order<'a>(
+    fn record<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic>, silence: f32) {
+        for own in witnesses.filter(|own| own.all.new.responses > 0.0) {
+            let (responses, silences) = self.responses.entry(own.source()).or_default();
+            *responses += own.all.new.responses;
+            *silences += silence;
+        }
+    }
+
+    /// Chooses the page that seems cheapest. All requests take equally long in a queue, but a
+    /// worker is silent only before a costly response.
+    fn choose_first<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic> + Clone) {
+        if witnesses.clone().count() == 1 {
+            self.turn = ProbeTurn::Single;
+            return;
+        }
+        let costs = witnesses.map(|own| {
+            let counts = self.responses.get(&own.source());
+            let (responses, silences) = counts.copied().unwrap_or_default();
+            let is_regular = own.is_page() && !own.is_irregular();
+            let doubt = if is_regular { 1.0 } else { 10.0 };
+            (own.source(), doubt * (silences + 0.5) / (responses + 0.1))
+        });
+        if let Some((first, _)) = costs.min_by(|(_, one), (_, other)| one.total_cmp(other)) {
+            self.turn = ProbeTurn::Only(first);
+        }
+    }
+
+    /// Reports whether the probes of this turn are all the `work` that the backends have.
+    fn is_alone(&self, work: &[&SourceTraffic]) -> bool {
+        work.iter().all(|own| {
+            let must_wait = self.must_wait(own.source());
+            own.all.backlog < 0.5 && (!must_wait || own.all.in_flight < 0.5)
+        })
+    }
+
+    /// Lets these `seconds` pass, in which the probes were alone and none was prompt.
+    fn advance<'a>(
         &mut self,
         witnesses: impl Iterator<Item = &'a SourceTraffic>,
-        has_affinity: bool,
+        lag: f32,
+        seconds: f32,
     ) {
-        let mut delays = BTreeMap::new();
-        // A slow page needs too long for a turn, and short polls are late by chance.
-        let is_quick = |own: &&SourceTraffic| {
-            own.is_page() && !own.is_irregular() && own.usual.mean_time() < QUICK
-        };
-        for own in witnesses.filter(is_quick) {
-            let counts = self.responses.entry(own.source());
-            let counts = counts.and_modify(|counts| *counts += own.all.new);
-            if let Some((time, base)) = counts.or_insert(own.recent).typical_time().zip(own.base) {
-                delays.insert(own.source(), time - base);
-            }
-        }
-        let least = delays.values().copied().fold(f32::MAX, f32::min);
-        // A short delay is soon over. With affinity, the probes also serve the idle backends.
-        let margin = if has_affinity || least < TURN_DELAY {
-            TURN_DELAY
-        } else {
-            0.0
-        };
-        delays.retain(|_, delay| *delay > least + margin);
-        self.later = delays.into_keys().collect();
-    }
-
-    /// Their last requests may count for clients by now.
-    fn are_later_ones_idle(&self, sources: &Sources) -> bool {
-        let is_later = |source| self.later.contains(&source);
-        sources
-            .all()
-            .filter(|own| is_later(own.source()) || is_later(LoadSource::Url(own.url)))
-            .all(|own| own.all.in_flight < 0.5)
-    }
-
-    /// Returns the probes of a witness that comes second. Of two, one finds an idle backend.
-    fn later_slots(&self) -> f32 {
-        match self.began {
-            None => 0.0,
-            Some(_) if self.later.len() == 1 => 2.0,
-            Some(_) => 1.0,
+        let probing = witnesses.filter(|own| !self.must_wait(own.source()));
+        let quickest = probing.filter_map(|own| own.base).reduce(f32::min);
+        self.alone_for += seconds;
+        if self.alone_for > quickest.map_or(0.0, late_after) + lag + TURN_MARGIN {
+            self.alone_for = 0.0;
+            self.turn = match self.turn {
+                ProbeTurn::Only(first) => ProbeTurn::AllBut(first),
+                _ => ProbeTurn::Over,
+            };
         }
     }
 
-    /// Reports whether the turn of each witness had begun at this `age` of the drain.
-    fn are_over(&self, age: f32) -> bool {
-        self.later.is_empty() || self.began.is_some_and(|began| began < age)
+    fn must_wait(&self, source: LoadSource) -> bool {
+        match self.turn {
+            ProbeTurn::Only(first) => source != first,
+            ProbeTurn::AllBut(first) => source == first,
+            ProbeTurn::NotBegun | ProbeTurn::Single | ProbeTurn::Over => false,
+        }
+    }
+
+    /// Reports whether the first witness has the backends to itself.
+    fn has_first_begun(&self) -> bool {
+        matches!(self.turn, ProbeTurn::Single | ProbeTurn::Only(_)) && self.alone_for > 0.0
+    }
+
+    fn are_over(&self) -> bool {
+        matches!(self.turn, ProbeTurn::NotBegun | ProbeTurn::Over)
     }
 }
 
@@ -402,8 +471,14 @@ impl DrainBacklog {
     }
 
     /// Returns true if the backlog of each source has gone.
-    fn record(&mut self, work: &[&SourceTraffic]) -> bool {
-        self.left = work.iter().map(|own| own.all.backlog).sum();
+    fn record(&mut self, work: &[&SourceTraffic], seconds: f32) -> bool {
+        let left = work.iter().map(|own| own.all.backlog).sum();
+        self.stalled_for = if left < self.left {
+            0.0
+        } else {
+            self.stalled_for + seconds
+        };
+        self.left = left;
         self.largest_total = self.largest_total.max(self.left);
         let mut has_ended = true;
         for own in work {

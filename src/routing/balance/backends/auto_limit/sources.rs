@@ -112,6 +112,13 @@ impl Sources {
         work.map(|own| own.all.in_flight).sum()
     }
 
+    /// Returns the share of the requests in flight that were sent before the last drain.
+    pub(super) fn backlog_share(&self) -> f32 {
+        let backlog: f32 = self.all().map(|own| own.all.backlog).sum();
+        let total: f32 = self.all().map(|own| own.all.in_flight).sum();
+        backlog / total.max(1.0)
+    }
+
     /// Reports whether a source sends far more requests than usual, or is a client that holds a
     /// good part of its URL class with slow ones.
     pub(super) fn stands_out(&self, source: LoadSource) -> bool {
