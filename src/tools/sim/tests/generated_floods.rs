@@ -316,6 +316,41 @@ fn hard_sites_keep_the_guarantee_with_other_requests() {
     }
 }
 
+#[test]
+#[ignore = "takes a while"]
+fn slow_floods_leave_single_workers_to_the_pages() {
+    for (onset, site, run) in [
+        // Each drain ended the pause of the flood, whose next request started another drain.
+        (Onset::RareAndCostly, 111, 1),
+        // The cap grew after each witness that had passed between two requests of the flood.
+        (Onset::SecondFlood, 171, 2),
+    ] {
+        let (text, policy) = draw_site(site, onset, Some(1));
+        let outage = longest_outage(&load(&text), policy, site + 1_000_003 * run);
+        assert!(
+            outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),
+            "{site}: {outage:?}"
+        );
+    }
+}
+
+/// Only a page of under half a second showed that the backends had no queue.
+#[test]
+#[ignore = "takes a while"]
+fn long_polls_start_no_limit_beside_a_slow_page_that_is_prompt() {
+    let scenario = load(&format!(
+        "warmup = '0s'\nduration = '{END}s'\nnodes.count = 3\n{}\n\
+         backends = [{{ count = 2, capacity = 50, discipline = 'queue' }}]\n\
+         traffic = {{ rate = 3, patience = '20s', kind = [\n\
+         {{ name = 'polls', url = 7, rate = 1, poll = '40s', patience = '2m' }},\n\
+         {{ name = 'idle', url = 8, rate = 0.3, poll = '20s', patience = '2s' }}] }}\n\
+         group.requests_max = 'auto'",
+        work(2.0, 0.3),
+    ));
+    let result = run(&scenario, &weir(&scenario, "adaptive"), 263);
+    assert_eq!(result.held_since, None);
+}
+
 /// The pages that join the backlog prolong it, so the first outage of this run takes 25 seconds.
 #[test]
 #[ignore = "takes a while"]
@@ -386,7 +421,7 @@ fn costly_url_is_found_on_backends_with_a_single_worker() {
             work(seconds, 0.1),
             quick = work(0.15, 0.3),
         ));
-        for seed in (0..6).map(|run| 6 + 1_000_003 * run) {
+        for seed in (1..=12).chain((1..6).map(|run| 6 + 1_000_003 * run)) {
             let outage = longest_outage(&scenario, "adaptive", seed);
             assert!(
                 outage.is_some_and(|seconds| seconds <= OUTAGE_MAX),

@@ -347,7 +347,8 @@ impl SourceCap {
         if self.is_flood {
             // No cut has ended its harm, so that began far below the load that was blamed.
             self.harmful = self.harmful.map(|load| (load / 2.0).max(load.min(2.0)));
-        } else {
+        } else if !(self.is_slow_suspect() && self.saturation.time() > VERY_SLOW) {
+            // A very slow suspect keeps its pause, or its next request would start another drain.
             self.credit = 0.0;
         }
     }

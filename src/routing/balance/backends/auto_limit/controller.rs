@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use weir_base::key_load::LimitReport;
 use weir_state::LimitPhase;
 
+use super::drain::DRAIN_MAX;
 use super::requests::FlowId;
 use super::state::{GroupTraits, HandedLimit, KnownClass, LimitState};
 use super::{LimitStatus, has_affinity};
@@ -27,7 +28,7 @@ const WEIGHT_MICROS_MAX: u64 = 1_000_000;
 
 /// While there is trouble, the response to an abandoned request is awaited for this long, because
 /// it shows when the backlog has gone. That is a little longer than the longest drain.
-const ABANDONED_WAIT: Duration = Duration::from_secs(210);
+const ABANDONED_WAIT: Duration = Duration::from_secs(DRAIN_MAX as u64 + 30);
 
 /// The adaptive limit of a group that has the key.
 pub struct LimitController {

@@ -30,7 +30,8 @@ const FLOOD_LEFT: f32 = 0.02;
 /// A longer delay is accepted only from a probe that was sent after the backlog had gone.
 const UNMEASURED_DELAY_MAX: f32 = 3.0;
 
-/// The longest wait for such a probe, also as a share of the time that the backlog has taken.
+/// The longest wait for a probe to be sent, to be judged, or to be alone in the backends. Some of
+/// these waits also depend on this share of the time that the backlog has taken.
 const ROUND_MAX: f32 = 10.0;
 const ROUND_SHARE: f32 = 0.25;
 

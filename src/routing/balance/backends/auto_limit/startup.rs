@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::caps::SourceCaps;
 use super::harm::LOST_MIN;
 use super::rise::Rise;
-use super::sources::{LoadSource, PAGE_TIME_MAX, SourceTraffic, Sources};
+use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 
 /// The requests of heavy clients are compared this often, from the first lost client on. The
 /// comparison starts over after this many periods, because some URLs always lose users.
@@ -65,16 +65,16 @@ impl StartupQueue {
         } = std::mem::take(self);
         let unknown = sources.all().filter(|own| !own.is_page());
         self.has_losses = !is_mature && unknown.clone().any(|own| own.recent.lost > 0.5);
-        // Beside a quick page, it is more likely that long polls have just begun.
-        let has_quick_page = sources.all().any(is_working_page);
+        // Beside a working page, it is more likely that long polls have just begun.
+        let has_working_page = sources.all().any(is_working_page);
         let is_watched = !is_mature || pile.size.is_some();
-        if is_watched && caps.is_empty() && (has_affinity || !has_quick_page) {
+        if is_watched && caps.is_empty() && (has_affinity || !has_working_page) {
             let losing = sources.all().filter(|own| own.has_lost_clients());
             let has_victims = has_late_page || losing.filter(|own| may_be_victim(own)).count() > 1;
             let counts_urls = has_victims && sources.all().any(|own| !own.has_settled());
             self.pile = pile.after(sources, counts_urls, seconds);
         }
-        if has_quick_page {
+        if has_working_page {
             return;
         }
         for own in unknown {
@@ -176,6 +176,12 @@ fn may_be_victim(own: &SourceTraffic) -> bool {
         && (is_slower || own.recent.lost > own.recent.sent / 2.0)
 }
 
+/// Reports whether a page shows that there is no queue. A slow one needs a response a second.
 fn is_working_page(own: &SourceTraffic) -> bool {
-    own.is_page() && own.does_prompt_work() && own.time() < 0.5 && own.recent.late_share() < 0.2
+    let prompt_rate = own.recent.prompt / RECENT;
+    let is_steady = prompt_rate > 1.0 && own.is_as_quick_as_usual() && !own.is_irregular();
+    own.is_page()
+        && own.does_prompt_work()
+        && own.recent.late_share() < 0.2
+        && (own.time() < 0.5 || is_steady)
 }

@@ -19,7 +19,7 @@ const SILENCE: f32 = 8.0;
 /// A shorter delay causes no cut unless clients give up. Busy backends have one all day.
 const HARMLESS_DELAY: f32 = 0.3;
 
-/// Learning hardly slows down for a shorter one.
+/// A shorter one slows learning only as much as an unclear verdict does.
 const SHORT_DELAY: f32 = 0.5;
 
 #[derive(Default)]
