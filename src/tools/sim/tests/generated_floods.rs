@@ -324,6 +324,14 @@ fn slow_floods_leave_single_workers_to_the_pages() {
         (Onset::RareAndCostly, 111, 1),
         // The cap grew after each witness that had passed between two requests of the flood.
         (Onset::SecondFlood, 171, 2),
+        // Probes waited behind those of the flood, which passed for a slowdown.
+        (Onset::PollsTurnIntoWork, 70_066, 2),
+        (Onset::PollsTurnIntoWork, 70_077, 1),
+        // Each drain gave the flood the slot again with which it had caused that drain.
+        (Onset::RareAndCostly, 80_006, 3),
+        // Too few users left in each period, so the limit never started.
+        (Onset::AfterStart, 70_040, 1),
+        (Onset::AfterStart, 80_078, 2),
     ] {
         let (text, policy) = draw_site(site, onset, Some(1));
         let outage = longest_outage(&load(&text), policy, site + 1_000_003 * run);
@@ -332,6 +340,55 @@ fn slow_floods_leave_single_workers_to_the_pages() {
             "{site}: {outage:?}"
         );
     }
+}
+
+/// Two prompt probes passed for the end of a queue, and the pages then kept caps of about two
+/// requests for as long as the slowdown lasted.
+#[test]
+#[ignore = "takes a while"]
+fn slowdown_that_spares_some_requests_is_accepted() {
+    for (urls, rate, slowed) in [(3, 3.3, 0.7), (3, 3.3, 0.9), (3, 0.3, 0.9), (10, 1.0, 0.75)] {
+        let mut kinds = String::new();
+        for url in 0..urls {
+            let page = format!("url = {url}, rate = {rate}");
+            _ = writeln!(
+                kinds,
+                "{{ name = 'app {url}', {page}, patience = '3s', measured = false }},\n\
+                 {{ name = 'page {url}', {page}, patience = '10s' }},"
+            );
+        }
+        let scenario = load(&format!(
+            "warmup = '{ONSET}s'\nduration = '150s'\n{}\n\
+             backends = [{{ count = 2, capacity = 1000, discipline = 'queue' }}]\n\
+             traffic = {{ rate = {rate}, patience = '10s', kind = [\n{kinds}] }}\n\
+             failure = [{{ kind = 'delay', by = '4s', at = '{ONSET}s', share = 1.0, \
+             clients = {slowed} }}]\n\
+             group.requests_max = 'auto'",
+            work(0.15, 0.3),
+        ));
+        let runs = (1..=4).map(|seed| run(&scenario, &weir(&scenario, "adaptive"), seed));
+        let served = runs.map(|result| result.availability()).sum::<f64>() / 4.0;
+        assert!(served > 0.85, "{urls} x {rate}, {slowed} slowed: {served}");
+    }
+}
+
+/// No probe of the quick page got a response, so the drain lasted as long as the slowdown.
+#[test]
+#[ignore = "takes a while"]
+fn drain_ends_although_the_backends_drop_all_probes_of_a_page() {
+    let scenario = load(&format!(
+        "warmup = '{ONSET}s'\nduration = '{ONSET}s'\n{}\n\
+         backends = [{{ count = 2, capacity = 1000, discipline = 'queue', cancels = true }}]\n\
+         traffic = {{ rate = 18, patience = '10s', kind = [\n\
+         {{ name = 'quick', url = 1, rate = 22, patience = '1s', measured = false, {} }}] }}\n\
+         failure = [{{ kind = 'delay', by = '2s', at = '60s', share = 1.0 }}]\n\
+         group.requests_max = 'auto'",
+        work(1.5, 0.2),
+        work(0.05, 0.1),
+    ));
+    let result = run(&scenario, &weir(&scenario, "adaptive"), 1);
+    assert!(result.held_since.is_some());
+    assert!(result.availability() > 0.95, "{}", result.availability());
 }
 
 /// Only a page of under half a second showed that the backends had no queue.

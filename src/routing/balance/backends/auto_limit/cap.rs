@@ -21,7 +21,10 @@ const SUSPECT_IDLE_MAX: f32 = 45.0;
 const SUSPECT_ROUNDS: f32 = 10.0;
 
 /// A few requests that take longer than this can fill a small backend for many seconds.
-const SLOW: f32 = 1.5;
+pub(super) const SLOW: f32 = 1.5;
+
+/// A single request is a good part of a cap below this size.
+pub(super) const SMALL_CAP: f32 = 4.0;
 
 /// Requests that take longer than this are too rare to show their harm at once.
 pub(super) const VERY_SLOW: f32 = 4.0;
@@ -91,6 +94,17 @@ impl SourceCap {
         self.harmful
     }
 
+    /// Reports whether it is a flood, or has done harm.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.is_flood || self.harmful.is_some()
+    }
+
+    /// Records that it may have done harm with this `load`.
+    pub(super) fn blame(&mut self, load: f32) {
+        let load = load.min(self.size).max(CAP_MIN);
+        self.harmful = Some(self.harmful.map_or(load, |earlier| earlier.min(load)));
+    }
+
     /// Forgets its harm, unless its requests are slow work. Those would overshoot by far.
     pub(super) fn clear_blame(&mut self) {
         let time = self.saturation.regular_time(2.0);
@@ -105,7 +119,7 @@ impl SourceCap {
 
     /// Reports whether its source is known to be a page, or to do harm.
     pub(super) fn is_judged(&self) -> bool {
-        self.has_floor() || self.is_flood || self.harmful.is_some()
+        self.has_floor() || self.is_suspect()
     }
 
     pub(super) fn is_above_floor(&self) -> bool {
@@ -160,7 +174,7 @@ impl SourceCap {
     pub(super) fn is_over(&self, is_heavy: bool) -> bool {
         let time = self.saturation.time().min(DEBT_MAX);
         let is_slow = time > VERY_SLOW && !self.is_irregular();
-        let idle_max = if is_heavy || is_slow || self.is_flood || self.harmful.is_some() {
+        let idle_max = if is_heavy || is_slow || self.is_suspect() {
             SUSPECT_IDLE_MAX + SUSPECT_ROUNDS * time
         } else {
             IDLE_MAX
@@ -217,7 +231,7 @@ impl SourceCap {
     /// Reports whether a few very slow requests have yet to show what its last raise does.
     pub(super) fn has_untried_slot(&self, own: &SourceTraffic) -> bool {
         self.size > 1.0
-            && self.size < 4.0
+            && self.size < SMALL_CAP
             && self.request_time(own) > VERY_SLOW
             && own.all.in_flight < (self.size - 0.5).min(self.slots() as f32 - 0.1)
     }
@@ -286,7 +300,7 @@ impl SourceCap {
     /// Lets these `seconds` pass. `page_time` is how long the witnesses take, if that is known.
     pub(super) fn advance(&mut self, own: &SourceTraffic, page_time: Option<f32>, seconds: f32) {
         // The policy may steer the pages around the queue of a suspect, so they cannot clear it.
-        let page_time = page_time.filter(|_| !self.is_flood && self.harmful.is_none());
+        let page_time = page_time.filter(|_| !self.is_suspect());
         if self.rate == 0.0 {
             self.rate = (own.recent.sent / RECENT).max(own.usual.sent);
         }
@@ -312,9 +326,9 @@ impl SourceCap {
     /// Returns the whole requests that it may have in flight now.
     pub(super) fn slots(&self) -> u32 {
         // For as long as such a request takes, a fraction of a slot does the harm of a whole one.
-        let rounds_down = (self.is_flood || self.harmful.is_some())
+        let rounds_down = self.is_suspect()
             && self.size > 1.0
-            && self.size < 4.0
+            && self.size < SMALL_CAP
             && self.saturation.time() > WORK_TIME_MAX
             && !self.is_irregular();
         (if self.credit >= 0.0 && !rounds_down {

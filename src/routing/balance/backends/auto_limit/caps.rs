@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cap::{SourceCap, VERY_SLOW};
+use super::cap::{SLOW, SMALL_CAP, SourceCap, VERY_SLOW};
 use super::demand;
 use super::growth::{CapGrowth, WAIT_MAX};
 use super::peers::PeerReports;
@@ -161,7 +161,7 @@ impl SourceCaps {
                 cap.open(load.clamp(0.25, 1.0), 0.0);
             }
             // They would fill a small cap, and leave no slot for the page.
-            if own.is_page_with_polls() && cap.harmful().is_none() && !cap.is_flood() {
+            if own.is_page_with_polls() && !cap.is_suspect() {
                 cap.raise_to(1.5 * load);
             }
         }
@@ -185,6 +185,20 @@ impl SourceCaps {
                 cap.resize(cap.size().max(needed(0.0).min(FLOOD_START)));
             } else {
                 cap.resize(cap.size().max(needed(delay)));
+            }
+        }
+    }
+
+    /// Blames the few slow requests that are in flight when an outage returns. On single workers,
+    /// that comes too soon for a cut, and the next drain would give them the same slots again.
+    pub(super) fn blame_slow(&mut self, sources: &Sources, witnesses: &Witnesses) {
+        let quickest = witnesses.pace(sources).map_or(0.0, |pace| pace.time);
+        for (source, cap) in &mut self.caps {
+            let own = sources.get(*source);
+            let is_victim = !cap.is_flood() && own.base.is_some_and(|base| base <= 1.5 * quickest);
+            let is_slow = own.load() > 0.5 && cap.request_time(&own) > SLOW;
+            if is_slow && !is_victim && cap.size() < SMALL_CAP {
+                cap.blame(own.load());
             }
         }
     }

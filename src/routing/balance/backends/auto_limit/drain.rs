@@ -2,7 +2,8 @@
 //! in seconds.
 //!
 //! Each witness keeps a request in flight as a probe. If those become prompt, there was a queue.
-//! If they stay late in idle backends, the backends have become slower.
+//! If they stay late in idle backends, the backends have become slower. A slowdown may spare some
+//! requests, so prompt probes count only in a row, and more are needed if many were spared before.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,15 +42,32 @@ const TURNS_RATE_MAX: f32 = 10.0;
 /// A backlog of fewer requests says little about the workers.
 const SMALL_BACKLOG: f32 = 25.0;
 
-/// A turn lasts this much longer than its probes need to become late.
+/// A probe that is alone gets this much longer than it needs to become late.
 const TURN_MARGIN: f32 = 0.5;
+
+/// A witness without a request loses its turn after this time.
+const TURN_IDLE_MAX: f32 = 2.0;
+
+/// The turns end this long after the backends should have been empty.
+const TURNS_MAX: f32 = 10.0;
+
+/// A run of prompt probes proves a queue if a slowdown would spare it with less than this chance.
+const CHANCE_MAX: f32 = 0.0025;
+
+/// A longer run of a single witness proves it in any case.
+const RUN_MAX: f32 = 8.0;
+
+/// If over this share of the requests was spared before the drain, a short run is likely by chance.
+const SPARED_MIN: f32 = 0.05;
 
 #[derive(Default)]
 pub(super) struct BacklogDrain {
     /// By how much the witnesses were delayed at its start.
     delay: f32,
+    /// The share of their requests that were prompt all the same.
+    spared: f32,
     age: f32,
-    /// The time since the last response, and since a probe was last in flight.
+    /// For how long a response has been awaited, and the time since a probe was last in flight.
     silence: f32,
     idle: f32,
     has_affinity: bool,
@@ -58,27 +76,37 @@ pub(super) struct BacklogDrain {
     turns: ProbeTurns,
 }
 
-/// Lets one witness probe alone, and then the others. One of them may have turned costly, and on
-/// backends with a single worker all probes would wait behind its own, as if in a slowdown.
+/// Lets one witness at a time probe. One of them may have turned costly, and on backends with a
+/// single worker all probes would wait behind its own, as if in a slowdown.
 #[derive(Default)]
 struct ProbeTurns {
     is_needed: bool,
-    /// For each witness, its responses and the sum of the silences before them.
-    responses: BTreeMap<LoadSource, (f32, f32)>,
+    records: BTreeMap<LoadSource, TurnRecord>,
     turn: ProbeTurn,
-    /// For how long the probes of this turn have been alone in the backends.
+    /// For how long the witness has had the backends to itself in this turn.
     alone_for: f32,
+    /// For how much of that time in a row it has awaited a response, or has had no request.
+    awaited_for: f32,
+    idle_for: f32,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 enum ProbeTurn {
     #[default]
     NotBegun,
-    /// There is one witness. It may be the cause, so the other pages keep their probes.
-    Single,
     Only(LoadSource),
-    AllBut(LoadSource),
     Over,
+}
+
+/// What the drain has seen of one witness.
+#[derive(Clone, Copy, Default)]
+struct TurnRecord {
+    /// Its responses, and the sum of the silences before them.
+    responses: f32,
+    silences: f32,
+    turns: u32,
+    /// True if it was late while it had the backends to itself.
+    is_late: bool,
 }
 
 /// The requests from before the drain.
@@ -104,10 +132,11 @@ struct DrainBacklog {
 struct DrainProbes {
     sent: f32,
     has_response: bool,
-    /// The prompt ones of each witness since its last late one.
-    prompt: BTreeMap<LoadSource, f32>,
-    /// Those that were judged after the backlog had gone, and their least delay.
-    clean: RequestCounts,
+    /// The prompt ones of each witness since its last late one, and the time since the newest.
+    runs: BTreeMap<LoadSource, f32>,
+    since_prompt: f32,
+    /// Those that were late after the backlog had gone, and their least delay.
+    late_count: f32,
     least_delay: Option<f32>,
     /// A round ends with the response to a probe that was sent in it. The first begins when the
     /// backlog has gone, and `round_began` counts from then.
@@ -127,9 +156,15 @@ pub(super) enum Conclusion {
 }
 
 impl BacklogDrain {
-    pub(super) fn new(delay: f32, is_repeated: bool, has_affinity: bool) -> BacklogDrain {
+    pub(super) fn new(
+        delay: f32,
+        spared: f32,
+        is_repeated: bool,
+        has_affinity: bool,
+    ) -> BacklogDrain {
         BacklogDrain {
             delay,
+            spared,
             has_affinity,
             backlog: DrainBacklog {
                 awaits_polls: is_repeated,
@@ -156,11 +191,7 @@ impl BacklogDrain {
 
     /// Returns the witnesses whose last probes were prompt, so that they cannot have turned costly.
     pub(super) fn proven(&self) -> BTreeSet<LoadSource> {
-        let proven = self
-            .probes
-            .prompt
-            .iter()
-            .filter(|(_, prompt)| **prompt > 1.5);
+        let proven = self.probes.runs.iter().filter(|(_, run)| **run > 1.5);
         proven.map(|(source, _)| *source).collect()
     }
 
@@ -170,8 +201,7 @@ impl BacklogDrain {
             let is_witness = witnesses.contains(source);
             let probes = if !is_witness && !caps.contains(source) && self.bypasses_queue(own) {
                 continue;
-            } else if self.turns.must_wait(source) && self.silence < ROUND_MAX {
-                // After a longer silence, the probes of this turn may hang.
+            } else if self.must_wait(source) {
                 0.0
             } else if is_witness {
                 self.witness_slots(own, witnesses.traffic(sources))
@@ -209,11 +239,11 @@ impl BacklogDrain {
                 .iter()
                 .any(|own| own.all.new.responses > own.all.new.prompt);
         self.age += seconds;
-        self.silence = if has_response {
-            0.0
-        } else {
-            self.silence + seconds
-        };
+        if has_response {
+            self.silence = 0.0;
+        } else if in_flight + self.backlog.left > 0.5 {
+            self.silence += seconds;
+        }
         self.idle = if in_flight + new.sent > 0.0 {
             0.0
         } else {
@@ -224,9 +254,14 @@ impl BacklogDrain {
             self.probes.sent = in_flight;
             return None;
         }
-        self.probes.record(probing.clone(), in_flight);
+        self.probes.record(probing.clone(), in_flight, seconds);
         // Backends may work on requests that this node no longer awaits. A probe waits behind
-        // those.
+        // those. The probe of another page will do, if the clients of the witnesses leave too soon.
+        self.probes.has_response |= self.backlog.stalled_for > 0.0
+            && work.iter().any(|own| {
+                let new = own.all.new;
+                own.all.backlog == 0.0 && new.responses > new.prompt && !own.may_be_polls()
+            });
         if self.probes.has_response || self.idle > IDLE_MAX {
             self.backlog.note_end(has_ended, self.age);
         }
@@ -238,12 +273,15 @@ impl BacklogDrain {
         };
         if let Some(gone_at) = self.backlog.gone_at {
             self.probes.record_clean(probing, self.age - gone_at, pace);
-            if !self.probes.had_prompt() && (in_flight > 0.0 || self.idle > IDLE_MAX) {
-                let is_overdue = self.age > gone_at + ROUND_MAX + ROUND_SHARE * self.backlog_time();
-                if is_overdue || self.turns.is_alone(&work) {
-                    self.turns
-                        .advance(witnesses.traffic(sources), peers.lag(), seconds);
-                }
+            let overdue = self.age - gone_at - ROUND_MAX - ROUND_SHARE * self.backlog_time();
+            // What is left by then may hang.
+            let is_stuck = overdue > 0.0 && (self.silence > ROUND_MAX || self.backlog.left > 0.5);
+            if overdue > TURNS_MAX {
+                self.turns.turn = ProbeTurn::Over;
+            } else if !is_stuck && !self.turns.is_alone(&work) {
+                self.turns.restart();
+            } else if !self.probes.has_run() {
+                self.turns.advance(sources, witnesses, peers.lag(), seconds);
             }
         }
         let capped = witnesses
@@ -252,7 +290,7 @@ impl BacklogDrain {
         let slots: f32 = capped.map(SourceCap::size).sum();
         // The other nodes have accepted a slowdown, and would now report slow responses as prompt.
         let are_released = peers.count() > 0.0 && in_flight > 3.0 * slots + 2.0 * peers.count();
-        if are_released && self.backlog.gone_at.is_some() && !self.probes.had_prompt() {
+        if are_released && self.backlog.gone_at.is_some() && !self.probes.has_run() {
             return Some(Conclusion::Slowdown);
         }
         self.conclusion(
@@ -266,9 +304,13 @@ impl BacklogDrain {
     /// they would finish it all at once, in about the time of the delay.
     fn may_have_few_workers(&self) -> bool {
         let requests = self.backlog.largest_total;
+        // Some were spared by a slowdown or by an idle backend, and have lowered the mean delay.
+        let has_spared = self.spared > SPARED_MIN && !self.has_affinity;
+        let delays = if has_spared { 3.0 } else { 1.2 };
+        let takes_long = self.age > delays * self.delay + 1.0;
         self.backlog.nearly_gone_at.is_none()
             && requests < TURNS_RATE_MAX * self.age
-            && (requests < SMALL_BACKLOG || self.age > 1.2 * self.delay + 1.0)
+            && (takes_long || requests < SMALL_BACKLOG && !has_spared)
     }
 
     /// Decides whether the witnesses take turns, and which is first.
@@ -277,12 +319,28 @@ impl BacklogDrain {
         self.turns.is_needed |= self.may_have_few_workers();
         // With affinity, the probes also serve the idle backends while the backlog lasts.
         let may_choose = match self.backlog.gone_at {
-            Some(_) => matches!(self.turns.turn, ProbeTurn::NotBegun),
-            None => !self.has_affinity,
+            Some(_) => self.turns.turn == ProbeTurn::NotBegun,
+            None => !self.has_affinity && witnesses.traffic(sources).count() > 1,
         };
         if self.turns.is_needed && may_choose {
-            self.turns.choose_first(witnesses.traffic(sources));
+            self.turns.choose(witnesses.traffic(sources));
         }
+    }
+
+    /// Reports whether it is the turn of another source. After a long silence the probes of that
+    /// may hang, and a witness whose last probe was prompt must be able to go on.
+    fn must_wait(&self, source: LoadSource) -> bool {
+        self.turns.must_wait(source)
+            && self.silence < ROUND_MAX
+            && self.probes.runs.get(&source).is_none_or(|run| *run < 0.5)
+    }
+
+    /// Reports whether so many probes in a row were prompt that a slowdown cannot have spared them.
+    fn has_long_run(&self) -> bool {
+        let needed = CHANCE_MAX.ln() / self.spared.max(f32::EPSILON).ln();
+        // Each further witness adds its own run by chance.
+        let others = self.probes.runs.len().saturating_sub(1) as f32;
+        self.probes.run() > needed.clamp(1.5, RUN_MAX) + 3.0 * self.spared * others
     }
 
     /// Returns how long the requests from before have taken, if they have ended.
@@ -312,23 +370,31 @@ impl BacklogDrain {
         peers: &PeerReports,
     ) -> Option<Conclusion> {
         let DrainProbes {
-            clean, least_delay, ..
+            late_count,
+            least_delay,
+            ..
         } = self.probes;
-        let prompt: f32 = self.probes.prompt.values().sum();
         let judged_after = late_after(pace.time) + peers.lag();
-        let have_all_probed = self.probes.had_prompt() || self.turns.are_over();
+        let has_run = self.probes.has_run();
+        // The next probe may yet end a run.
+        let have_all_probed = if has_run {
+            self.probes.since_prompt >= judged_after + pace.interval
+        } else {
+            self.turns.are_over()
+        };
         let is_over = self.backlog.gone_at.is_some_and(|gone_at| {
             let waited = self.age - gone_at - judged_after;
             // Probes that were late before the backlog had gone show nothing until replaced.
-            let is_judged = self.idle > 0.0 || clean.late > 0.5 || self.probes.had_prompt();
-            let has_waited = clean.late > 1.5
+            let is_judged = self.idle > 0.0 || late_count > 0.5 || has_run;
+            let has_waited = late_count > 1.5
                 && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
                 || (is_judged || waited > ROUND_MAX)
                     && waited > judged_after + 4.0 * pace.interval + 2.0;
             has_waited && self.has_measured(self.age - gone_at) && have_all_probed
         });
-        if prompt > 1.5 && self.age > judged_after + 0.5
-            || is_over && (self.probes.had_prompt() || clean.late < 0.5)
+        let may_be_chance = self.spared > SPARED_MIN && late_count > 1.5 && self.turns.are_over();
+        if self.has_long_run() && self.age > judged_after + 0.5
+            || is_over && (has_run && !may_be_chance || late_count < 0.5)
         {
             return Some(Conclusion::Queue);
         }
@@ -366,7 +432,7 @@ impl BacklogDrain {
         // The earlier ones have waited behind the backlog. More would fill a small backend.
         let clean = match self.backlog.gone_at {
             Some(_) if self.turns.are_over() => 3usize.saturating_sub(witnesses.count()) as f32,
-            Some(_) if self.turns.has_first_begun() => 1.0,
+            Some(_) if self.turns.alone_for > 0.0 => 1.0,
             _ => 0.0,
         };
         first + replaced + clean
@@ -383,29 +449,31 @@ impl BacklogDrain {
 impl ProbeTurns {
     fn record<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic>, silence: f32) {
         for own in witnesses.filter(|own| own.all.new.responses > 0.0) {
-            let (responses, silences) = self.responses.entry(own.source()).or_default();
-            *responses += own.all.new.responses;
-            *silences += silence;
+            let record = self.records.entry(own.source()).or_default();
+            record.responses += own.all.new.responses;
+            record.silences += silence;
         }
     }
 
-    /// Chooses the page that seems cheapest. All requests take equally long in a queue, but a
-    /// worker is silent only before a costly response.
-    fn choose_first<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic> + Clone) {
-        if witnesses.clone().count() == 1 {
-            self.turn = ProbeTurn::Single;
-            return;
-        }
-        let costs = witnesses.map(|own| {
-            let counts = self.responses.get(&own.source());
-            let (responses, silences) = counts.copied().unwrap_or_default();
+    /// Gives the turn to the page that seems cheapest, of those with the fewest turns. All requests
+    /// take equally long in a queue, but a worker is silent only before a costly response.
+    fn choose<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic>) {
+        let ranks = witnesses.filter_map(|own| {
+            let record = self.records.get(&own.source()).copied().unwrap_or_default();
             let is_regular = own.is_page() && !own.is_irregular();
             let doubt = if is_regular { 1.0 } else { 10.0 };
-            (own.source(), doubt * (silences + 0.5) / (responses + 0.1))
+            let cost = doubt * (record.silences + 0.5) / (record.responses + 0.1);
+            (!record.is_late).then_some((own.source(), record.turns, cost))
         });
-        if let Some((first, _)) = costs.min_by(|(_, one), (_, other)| one.total_cmp(other)) {
-            self.turn = ProbeTurn::Only(first);
-        }
+        let next = ranks.min_by(|(_, turns, cost), (_, other_turns, other_cost)| {
+            turns.cmp(other_turns).then(cost.total_cmp(other_cost))
+        });
+        // Two pages are unlikely to have turned costly at once.
+        let late = self.records.values().filter(|record| record.is_late);
+        self.turn = match next {
+            Some((source, ..)) if late.count() < 2 => ProbeTurn::Only(source),
+            _ => ProbeTurn::Over,
+        };
     }
 
     /// Reports whether the probes of this turn are all the `work` that the backends have.
@@ -416,40 +484,45 @@ impl ProbeTurns {
         })
     }
 
-    /// Lets these `seconds` pass, in which the probes were alone and none was prompt.
-    fn advance<'a>(
-        &mut self,
-        witnesses: impl Iterator<Item = &'a SourceTraffic>,
-        lag: f32,
-        seconds: f32,
-    ) {
-        let probing = witnesses.filter(|own| !self.must_wait(own.source()));
-        let quickest = probing.filter_map(|own| own.base).reduce(f32::min);
+    /// Lets these `seconds` pass, in which the probes were alone and none was prompt. The turn ends
+    /// once a probe is late that cannot have waited for another page, or if none is sent.
+    fn advance(&mut self, sources: &Sources, witnesses: &Witnesses, lag: f32, seconds: f32) {
+        let ProbeTurn::Only(source) = self.turn else {
+            return;
+        };
+        let own = sources.get(source);
+        let (new, has_probe) = (own.all.new, own.all.in_flight - own.all.backlog > 0.5);
         self.alone_for += seconds;
-        if self.alone_for > quickest.map_or(0.0, late_after) + lag + TURN_MARGIN {
-            self.alone_for = 0.0;
-            self.turn = match self.turn {
-                ProbeTurn::Only(first) => ProbeTurn::AllBut(first),
-                _ => ProbeTurn::Over,
-            };
+        for (time, goes_on) in [
+            (&mut self.awaited_for, has_probe && new.responses == 0.0),
+            (&mut self.idle_for, !has_probe && new.sent == 0.0),
+        ] {
+            *time = if goes_on { *time + seconds } else { 0.0 };
         }
+        let judged_after = late_after(own.base.unwrap_or(0.0)) + lag;
+        // Its two probes may also wait for each other now and then.
+        let is_mostly_late = new.late > 0.0 && own.recent.late >= own.recent.prompt;
+        let is_late = self.awaited_for > judged_after + TURN_MARGIN
+            || is_mostly_late && self.alone_for > judged_after;
+        if is_late || self.idle_for > TURN_IDLE_MAX {
+            let record = self.records.entry(source).or_default();
+            record.turns += 1;
+            record.is_late = is_late;
+            self.restart();
+            self.choose(witnesses.traffic(sources));
+        }
+    }
+
+    fn restart(&mut self) {
+        (self.alone_for, self.awaited_for, self.idle_for) = (0.0, 0.0, 0.0);
     }
 
     fn must_wait(&self, source: LoadSource) -> bool {
-        match self.turn {
-            ProbeTurn::Only(first) => source != first,
-            ProbeTurn::AllBut(first) => source == first,
-            ProbeTurn::NotBegun | ProbeTurn::Single | ProbeTurn::Over => false,
-        }
-    }
-
-    /// Reports whether the first witness has the backends to itself.
-    fn has_first_begun(&self) -> bool {
-        matches!(self.turn, ProbeTurn::Single | ProbeTurn::Only(_)) && self.alone_for > 0.0
+        matches!(self.turn, ProbeTurn::Only(witness) if witness != source)
     }
 
     fn are_over(&self) -> bool {
-        matches!(self.turn, ProbeTurn::NotBegun | ProbeTurn::Over)
+        !matches!(self.turn, ProbeTurn::Only(_))
     }
 }
 
@@ -511,8 +584,13 @@ impl DrainBacklog {
 }
 
 impl DrainProbes {
-    fn had_prompt(&self) -> bool {
-        self.prompt.values().sum::<f32>() + self.clean.prompt > 0.5
+    /// Returns the prompt probes that no late one of the same witness has followed.
+    fn run(&self) -> f32 {
+        self.runs.values().sum()
+    }
+
+    fn has_run(&self) -> bool {
+        self.run() > 0.5
     }
 
     /// A single witness that stays late may have turned costly, so the slowest of the others then
@@ -532,18 +610,25 @@ impl DrainProbes {
         }
     }
 
-    fn record<'a>(&mut self, witnesses: impl Iterator<Item = &'a SourceTraffic>, in_flight: f32) {
+    fn record<'a>(
+        &mut self,
+        witnesses: impl Iterator<Item = &'a SourceTraffic>,
+        in_flight: f32,
+        seconds: f32,
+    ) {
         let mut responses = 0.0;
+        self.since_prompt += seconds;
         for own in witnesses {
             let new = own.all.new;
             self.sent += new.sent;
             responses += new.responses;
-            let prompt = self.prompt.entry(own.source()).or_default();
-            *prompt = if new.late > 0.0 {
-                0.0
-            } else {
-                *prompt + new.prompt
-            };
+            let run = self.runs.entry(own.source()).or_default();
+            if new.late > 0.0 {
+                *run = 0.0;
+            } else if new.prompt > 0.0 {
+                *run += new.prompt;
+                self.since_prompt = 0.0;
+            }
         }
         self.has_response |= responses > 0.0 && self.sent > in_flight + 0.5;
     }
@@ -559,12 +644,12 @@ impl DrainProbes {
         let is_recent = seconds > late_after(pace.time);
         for own in witnesses {
             let new = own.all.new;
-            self.clean.prompt += new.prompt;
             if is_recent && new.late > 0.0 {
-                self.clean.late += new.late;
+                self.late_count += new.late;
                 self.late.insert(own.source());
             }
-            if let Some(time) = new.typical_time() {
+            // Those that a slowdown has spared say nothing about its delay.
+            if let Some(time) = new.typical_time().filter(|_| new.prompt == 0.0) {
                 if time < seconds - self.round_began + 1.0 {
                     self.rounds += 1;
                     self.round_began = seconds;

@@ -1,6 +1,6 @@
 //! Decides when a cap may be raised, and by how much. Times are in seconds.
 
-use super::cap::SourceCap;
+use super::cap::{SMALL_CAP, SourceCap};
 use super::peers::PeerReports;
 use super::requests::late_after;
 use super::sources::{SourceTraffic, Sources};
@@ -23,6 +23,9 @@ const COARSE_ROUNDS: f32 = 2.0;
 
 /// The largest raise, as a share of the size, for a slow flood beyond the size that has done harm.
 const HARMFUL_STEP: f32 = 0.4;
+
+/// The long polls of a heavy client get at most this many slots in a raise, or a quarter more.
+const CLIENT_SLOTS: f32 = 12.0;
 
 /// The largest raises once its own requests or the pages are slower.
 const SATURATED_STEP: f32 = 0.05;
@@ -63,8 +66,7 @@ impl<'a> CapGrowth<'a> {
     /// Reports whether a witness has been prompt beside the present size of a cap.
     pub(super) fn is_confirmed(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
         let pace = self.pace.unwrap_or(WitnessPace::UNKNOWN);
-        let is_suspect = cap.is_flood() || cap.harmful().is_some();
-        let is_coarse = is_suspect && cap.size() < 4.0 && cap.request_time(own) > 1.0;
+        let is_coarse = cap.is_suspect() && cap.size() < SMALL_CAP && cap.request_time(own) > 1.0;
         let rounds = if is_coarse { COARSE_ROUNDS } else { 1.0 };
         let round = (rounds * pace.round() + self.lag).max(self.own_round(cap, own));
         // The late witnesses need time to outweigh those that another backend has served.
@@ -89,7 +91,13 @@ impl<'a> CapGrowth<'a> {
         } else if self.has_short_queue {
             Some(SHORT_QUEUE_STEP)
         } else if self.is_usual(cap, own) || !is_work(cap, own) || size >= 8.0 && time >= 10.0 {
-            Some(1.0)
+            // A client decides what waits behind its long polls, and that may be work.
+            let is_doubtful = own.client.is_some() && own.may_be_polls();
+            Some(if is_doubtful {
+                (CLIENT_SLOTS / size).clamp(0.25, 1.0)
+            } else {
+                1.0
+            })
         } else {
             // The requests that are too many delay the pages by the step times their own time.
             let delay_max: f32 = if cap.is_flood() && size > 8.0 {
@@ -114,7 +122,7 @@ impl<'a> CapGrowth<'a> {
         if self.is_usual(cap, own) {
             return 0.0;
         }
-        let is_rare = cap.size() < 4.0 && cap.harmful().is_some();
+        let is_rare = cap.size() < SMALL_CAP && cap.harmful().is_some();
         let is_pace_slow = self.pace.unwrap_or(WitnessPace::UNKNOWN).round() > SLOW_PACE;
         let longest = if is_work(cap, own) && (is_rare || is_pace_slow) {
             SLOW_ROUND_MAX
@@ -130,8 +138,7 @@ impl<'a> CapGrowth<'a> {
         is_page(cap) && cap.is_below_floor()
             || is_unchanged
                 && (self.has_surge || !own.may_be_polls())
-                && !cap.is_flood()
-                && cap.harmful().is_none()
+                && !cap.is_suspect()
                 && cap.size() < 2.0 * own.usual_load(0.0)
     }
 }

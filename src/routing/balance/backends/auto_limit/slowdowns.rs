@@ -3,12 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use super::sources::{LoadSource, RECENT, SourceTraffic, Sources};
+use super::sources::{LoadSource, SourceTraffic, Sources};
 
 /// A slowdown is tested again after this time, in case it was a queue after all. That doubles with
 /// each test.
 const FIRST_RETEST: f32 = 120.0;
 const RETEST_MAX: f32 = 1920.0;
+
+/// An accepted time falls once more responses than this in a row have taken under this share of it.
+const QUICK_RUN: f32 = 4.0;
+const QUICK_SHARE: f32 = 0.6;
 
 /// A share of late requests that has been accepted follows the actual one down with this lag.
 const RECOVERY: f32 = 20.0;
@@ -21,11 +25,14 @@ pub(super) struct Slowdowns {
     retest: f32,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Slowdown {
     time: f32,
     /// The share of the requests that are late even by that time.
     late_share: f32,
+    /// The responses in a row that were far quicker, and the time since the last that was not.
+    quick: f32,
+    quick_for: f32,
 }
 
 impl Slowdowns {
@@ -88,27 +95,7 @@ impl Slowdowns {
         self.urls.retain(|url, slowdown| {
             let own = sources.get(*url);
             let usual = own.usual.typical_time().unwrap_or(0.0);
-            // At first, the recent responses include those from before the slowdown.
-            let is_current = self.age > slowdown.time + 2.0 * RECENT;
-            if let Some(time) = own.recent_time()
-                && is_current
-                && time < 0.6 * slowdown.time
-            {
-                slowdown.time = time.max(usual);
-            }
-            // A quiet page never has enough recent responses for that.
-            if own.usual.sent < 1.0
-                && own.all.new.responses > 0.0
-                && own.recent.responses > 0.9
-                && let Some(time) = own.recent.typical_time()
-                && (0.5 * usual..0.4 * slowdown.time).contains(&time)
-            {
-                slowdown.time = (0.5 * slowdown.time).max(usual);
-            }
-            if own.recent.judged() > 5.0 {
-                slowdown.late_share -=
-                    (slowdown.late_share - own.recent.late_share()).max(0.0) * seconds / RECOVERY;
-            }
+            slowdown.follow(&own, seconds);
             slowdown.time > 1.2 * usual || slowdown.late_share > own.usual.late_share() + 0.1
         });
         for own in sources.all_mut() {
@@ -144,8 +131,39 @@ impl Slowdowns {
             } else {
                 own.recent.late_share()
             };
-            self.urls
-                .insert(own.source(), Slowdown { time, late_share });
+            let slowdown = Slowdown {
+                time,
+                late_share,
+                ..Slowdown::default()
+            };
+            self.urls.insert(own.source(), slowdown);
+        }
+    }
+}
+
+impl Slowdown {
+    /// Follows a page as it recovers. A few quick responses do not show that, because the slowdown
+    /// may spare them, and the slow ones need their time to end.
+    fn follow(&mut self, own: &SourceTraffic, seconds: f32) {
+        let new = own.all.new;
+        // About the time of the slower ones among the new responses.
+        let spread = (new.spread() - own.usual.spread()).max(0.0);
+        let slower = new.typical_time().unwrap_or(0.0) * spread.sqrt().exp();
+        (self.quick, self.quick_for) = if slower > QUICK_SHARE * self.time {
+            (0.0, 0.0)
+        } else {
+            (self.quick + new.responses, self.quick_for + seconds)
+        };
+        if self.quick > QUICK_RUN && self.quick_for > self.time {
+            let times = own.recent.typical_time().zip(own.usual.typical_time());
+            self.time = times.map_or(self.time, |(recent, usual)| {
+                recent.max(usual).min(self.time)
+            });
+            (self.quick, self.quick_for) = (0.0, 0.0);
+        }
+        if own.recent.judged() > 5.0 {
+            let excess = (self.late_share - own.recent.late_share()).max(0.0);
+            self.late_share -= excess * seconds / RECOVERY;
         }
     }
 }

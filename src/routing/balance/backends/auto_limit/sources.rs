@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::counts::RequestCounts;
 use super::harm::Tolerance;
-use super::requests::{FlowId, FlowSample, UrlId};
+use super::requests::{FlowId, FlowSample, UrlId, late_after};
 
 /// A recent request counts less by a factor of e after this time.
 pub(super) const RECENT: f32 = 4.0;
@@ -198,6 +198,14 @@ impl SourceTraffic {
             0.0
         };
         self.time().max(self.all.in_flight / rate) - base.max(usual)
+    }
+
+    /// Reports whether it has requests in flight, and they take far too long to be prompt.
+    pub(super) fn is_far_behind(&self) -> bool {
+        self.all.in_flight > 0.5
+            && self
+                .base
+                .is_some_and(|base| self.time() > 1.5 * late_after(base))
     }
 
     /// Returns the typical time of its recent responses, if there were a few.

@@ -16,6 +16,11 @@ use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 const PILE_PERIOD: f32 = 20.0;
 const PILE_PERIODS: u8 = 5;
 
+/// On a quiet site, a period lasts up to this long to see enough users leave, but only beside a
+/// heavy client with more waiting requests than this.
+const QUIET_PERIOD: f32 = 60.0;
+const QUIET_PILE: f32 = 5.0;
+
 /// They pile up if they grow by this factor, while this share of the others leave in each period.
 const PILE_GROWTH: f32 = 1.2;
 const LOST_SHARE: f32 = 0.15;
@@ -144,15 +149,24 @@ impl Pile {
         if self.age < PILE_PERIOD {
             return self;
         }
-        if self.lost <= (LOST_SHARE * self.sent).max(LOST_MIN) || self.periods == PILE_PERIODS {
-            return Pile::default();
-        }
         // Uploads pile up by the choice of their client, and are never late.
         let waiting = sources
             .all()
             .filter(|own| counts_urls || own.client.is_some())
             .filter(|own| own.recent.late + own.recent.lost > own.recent.sent / 4.0);
-        let size: f32 = waiting.map(|own| own.all.in_flight).sum();
+        let size: f32 = waiting.clone().map(|own| own.all.in_flight).sum();
+        let loses_share = self.lost > LOST_SHARE * self.sent;
+        let mut clients = waiting.filter(|own| own.client.is_some());
+        if self.lost <= LOST_MIN
+            && self.age < QUIET_PERIOD
+            && clients.any(|own| own.all.in_flight > QUIET_PILE)
+        {
+            self.size = self.size.or(loses_share.then_some(size));
+            return self;
+        }
+        if !loses_share || self.lost <= LOST_MIN || self.periods == PILE_PERIODS {
+            return Pile::default();
+        }
         // Any client that becomes heavy by chance would exceed an empty pile.
         self.size = self.size.filter(|least| *least > 0.0);
         Pile {

@@ -84,6 +84,8 @@ struct LastLimit {
     drain_began: f64,
     /// The delay of the pages at its start.
     delay: f32,
+    /// The share of their requests that were prompt then. Under caps, many are in any case.
+    spared: f32,
     /// When requests last waited for it, if it has helped or might have.
     queued: Option<f64>,
 }
@@ -430,7 +432,7 @@ impl LimitState {
             counted.min(exempt as u32)
         };
         let free = total.saturating_sub(elsewhere.round() as u32);
-        let is_slow = (cap.is_flood() || cap.harmful().is_some()) && cap.request_time(&own) > 2.0;
+        let is_slow = cap.is_suspect() && cap.request_time(&own) > 2.0;
         match self.peers.share(total, source, is_slow, self.now).min(free) {
             0 => 0,
             slots => slots.saturating_add(exempt),
@@ -503,9 +505,21 @@ impl LimitState {
         self.last.delay = self.witnesses.delay(&self.sources);
         self.last.drain_began = self.now;
         self.requests.mark_backlog();
+        let is_repeated = self.is_active();
+        if is_repeated {
+            self.caps.blame_slow(&self.sources, &self.witnesses);
+        }
         self.witnesses
             .choose(&self.sources, &self.caps, self.last.delay);
-        let drain = BacklogDrain::new(self.last.delay, self.is_active(), self.group.has_affinity);
+        if !is_repeated {
+            self.last.spared = self.witnesses.spared_share();
+        }
+        let drain = BacklogDrain::new(
+            self.last.delay,
+            self.last.spared,
+            is_repeated,
+            self.group.has_affinity,
+        );
         let drain = self.drain.insert(drain);
         drain.hold(&self.sources, &self.witnesses, &mut self.caps);
     }
@@ -641,6 +655,7 @@ impl LimitState {
                 return;
             }
             self.last.delay = delay;
+            self.last.spared = self.witnesses.spared_share();
         }
         // No cut helps the pages that share the backend of that client.
         if self.group.has_affinity

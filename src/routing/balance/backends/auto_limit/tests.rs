@@ -235,7 +235,7 @@ fn drain_without_witnesses_ends_although_its_backlog_stays() {
         own.all.backlog = 10.0;
         own.all.new = RequestCounts::steady(1.0, 0.1, late_share);
         let (witnesses, mut caps) = (Witnesses::default(), SourceCaps::default());
-        let mut drain = BacklogDrain::new(1.0, false, false);
+        let mut drain = BacklogDrain::new(1.0, 0.0, false, false);
         drain.hold(&sources, &witnesses, &mut caps);
         let mut review = || drain.review(&sources, &witnesses, &caps, &PeerReports::default(), 1.0);
         let end = (1..300).find_map(|second| Some((second, review()?)));

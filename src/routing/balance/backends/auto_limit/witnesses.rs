@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
-use super::harm::Harm;
+use super::harm::{Harm, SparedRequests};
 use super::requests::late_after;
 use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 use super::startup::StartupQueue;
@@ -140,6 +140,13 @@ impl Witnesses {
         let factors =
             pages.filter_map(|own| Some(own.time() / own.usual.mean_time().max(own.base?)));
         factors.reduce(f32::min).unwrap_or(1.0) - 1.0
+    }
+
+    /// Returns the share of their requests that have been prompt in spite of the delay.
+    pub(super) fn spared_share(&self) -> f32 {
+        let harms = self.witnesses.iter().filter_map(|url| self.urls.get(url));
+        let all: SparedRequests = harms.map(|harm| harm.spared()).sum();
+        all.share()
     }
 
     pub(super) fn verdict(&self) -> PageVerdict {
@@ -508,6 +515,7 @@ impl Witnesses {
                 counts.late = 0.0;
                 counts.lost = 0.0;
             }
+            harm.record_spared(counts, own.is_far_behind(), seconds);
             harm.record(counts, own.tolerance, seconds);
             // A flood that has ended sends nothing that could clear its record.
             if own.all.in_flight == 0.0 && cap.is_some_and(|cap| cap.is_flood() && !cap.is_held()) {
