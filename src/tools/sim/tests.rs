@@ -7,6 +7,7 @@ mod ambiguous;
 mod auto_limit;
 mod backlog;
 mod breaker;
+mod costly_urls;
 mod floods;
 mod generated_floods;
 mod kinds;

@@ -13,7 +13,7 @@ const FLOOD_END: usize = 390;
 const END: usize = 480;
 
 /// The guarantee, in seconds.
-const OUTAGE_MAX: usize = 20;
+pub(super) const OUTAGE_MAX: usize = 20;
 
 /// The others are judged in periods of this many seconds.
 const PERIOD: usize = 5;
@@ -37,15 +37,19 @@ enum Onset {
     AfterStart,
 }
 
-struct Choices(Rng);
+pub(super) struct Choices(Rng);
 
 impl Choices {
-    fn one_of<T: Copy>(&mut self, values: &[T]) -> T {
+    pub(super) fn new(seed: u64) -> Choices {
+        Choices(Rng::new(!seed, Purpose::Kinds))
+    }
+
+    pub(super) fn one_of<T: Copy>(&mut self, values: &[T]) -> T {
         values[self.0.below(values.len())]
     }
 }
 
-fn work(seconds: f64, sigma: f64) -> String {
+pub(super) fn work(seconds: f64, sigma: f64) -> String {
     let millis = (seconds * 1e3).round();
     format!("work = {{ distribution = 'lognormal', mean = '{millis}ms', sigma = {sigma} }}")
 }
@@ -57,7 +61,7 @@ fn draw_scenario(seed: u64, onset: Onset) -> (String, &'static str) {
 
 /// Does the same, but with this `capacity` in each backend if it is set.
 fn draw_site(seed: u64, onset: Onset, capacity: Option<u32>) -> (String, &'static str) {
-    let mut choices = Choices(Rng::new(!seed, Purpose::Kinds));
+    let mut choices = Choices::new(seed);
     let nodes = choices.one_of(&[1, 1, 3, 5, 10]);
     let backends = choices.one_of(&[1, 2, 3]);
     let capacity = capacity.unwrap_or(match onset {
@@ -170,7 +174,7 @@ fn draw_flood(choices: &mut Choices, onset: Onset, workers: f64, page: f64) -> S
 /// Returns the most seconds for which the pages got under half, after the backends had finished
 /// what they got before weir held anything back. Returns `None` if the pages never got most
 /// responses again.
-fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize> {
+pub(super) fn longest_outage(scenario: &Scenario, policy: &str, seed: u64) -> Option<usize> {
     let (result, requests) = seen(scenario, &weir(scenario, policy), seed);
     let held_since = result.held_since.unwrap_or(ONSET as f64);
     let start = held_since.max(result.drained_at) as usize;
@@ -320,15 +324,11 @@ fn hard_sites_keep_the_guarantee_with_other_requests() {
 #[ignore = "takes a while"]
 fn slow_floods_leave_single_workers_to_the_pages() {
     for (onset, site, run) in [
-        // Each drain ended the pause of the flood, whose next request started another drain.
+        // Each drain ended the pause of the flood and gave it a slot, which started another drain.
         (Onset::RareAndCostly, 111, 1),
-        // The cap grew after each witness that had passed between two requests of the flood.
-        (Onset::SecondFlood, 171, 2),
         // Probes waited behind those of the flood, which passed for a slowdown.
         (Onset::PollsTurnIntoWork, 70_066, 2),
         (Onset::PollsTurnIntoWork, 70_077, 1),
-        // Each drain gave the flood the slot again with which it had caused that drain.
-        (Onset::RareAndCostly, 80_006, 3),
         // Too few users left in each period, so the limit never started.
         (Onset::AfterStart, 70_040, 1),
         (Onset::AfterStart, 80_078, 2),

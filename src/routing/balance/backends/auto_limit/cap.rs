@@ -35,6 +35,10 @@ const LOSS_FACTOR: f32 = 0.85;
 /// A pause makes up for at most this much time of a request.
 const DEBT_MAX: f32 = 12.0;
 
+/// With affinity, the pause of a client lasts at most this long. A flood of requests that take ten
+/// seconds can therefore use a third of one worker.
+const CLIENT_PAUSE_MAX: f32 = 20.0;
+
 /// Regular requests are taken for work unless they take this long, and for a page in this range.
 const WORK_TIME_MAX: f32 = 6.0;
 const PAGE_TIMES: Range<f32> = 0.01..3.0;
@@ -251,10 +255,21 @@ impl SourceCap {
 
     /// Reports whether they are usually long polls, and nothing suggests that this has changed.
     pub(super) fn looks_like_polls(&self, own: &SourceTraffic) -> bool {
-        own.may_be_polls()
-            && own.usual_load(0.0) > 1.0
-            && self.work_time().is_none()
-            && !self.is_costlier(own, 0.0)
+        // Just after a start, most polls have yet to end, so their usual time is too short.
+        let are_new = !own.has_settled() && own.client.is_none();
+        let are_unchanged = own.may_be_polls() && !self.is_costlier(own, 0.0);
+        (are_new || are_unchanged) && own.usual_load(0.0) > 1.0 && self.work_time().is_none()
+    }
+
+    /// Returns the part of their usual load that may return at once. The slots of long polls on
+    /// the URL of a page would serve costly requests as well, so they return only if a surge
+    /// explains the queue, and this source has done no harm.
+    pub(super) fn safe_load(&self, own: &SourceTraffic, has_surge: bool) -> f32 {
+        if own.is_page_with_polls() && (!has_surge || self.is_suspect()) {
+            own.usual.sent * own.usual.typical_time().unwrap_or(0.0)
+        } else {
+            own.usual_load(0.0)
+        }
     }
 
     /// Reports whether they are late even now. Other nodes may have accepted that as a slowdown.
@@ -312,6 +327,10 @@ impl SourceCap {
         // The other nodes report a whole second at once.
         let used = own.all.new.busy.min(self.size.ceil() * seconds.max(1.0));
         self.credit = (self.credit + self.size * seconds - used).clamp(-DEBT_MAX, 1.0);
+    }
+
+    pub(super) fn shorten_pause(&mut self) {
+        self.credit = self.credit.max(-CLIENT_PAUSE_MAX * self.size);
     }
 
     pub(super) fn note_wait(&mut self) {

@@ -143,12 +143,13 @@ impl SourceCaps {
         is_young: bool,
     ) {
         let quickest = witnesses.pace(sources).map_or(0.0, |pace| pace.time);
+        let has_surge = self.has_surge(sources);
         self.proven = proven;
         self.cuts = 0;
         self.since_cut = 0.0;
         for (source, cap) in &mut self.caps {
             let own = sources.get(*source);
-            let load = own.usual_load(0.0);
+            let load = cap.safe_load(&own, has_surge);
             if witnesses.contains(*source) && own.recent.prompt > 0.3 {
                 // A slow witness may be the flood, which would fill a small backend at once.
                 let is_unknown = is_young && !own.is_page();
@@ -323,18 +324,25 @@ impl SourceCaps {
                 if !cap.has_surged(&sources.get(source)) {
                     cap.clear_flood();
                 }
-                cap.reserve(load + 2.0 * load.sqrt() + 1.0);
+                cap.reserve(with_bursts(load));
             }
         }
     }
 
-    /// Reports whether most requests in flight are the backlog of a client that is held back.
-    pub(super) fn has_client_backlog(&self, sources: &Sources) -> bool {
-        let total: f32 = sources.all().map(|own| own.all.in_flight).sum();
-        sources.clients().any(|own| {
-            own.all.backlog > total.max(8.0) / 2.0
-                && self.get(own.source()).is_some_and(|cap| cap.size() <= 1.0)
-        })
+    /// Makes room for the usual traffic of the pages that serve their users. Holding them back
+    /// would lose those, and hardly shorten the backlog of others.
+    pub(super) fn admit_served_pages(&mut self, sources: &Sources, is_young: bool) {
+        for (source, load) in demand::find_served_pages(sources, self, is_young) {
+            if let Some(cap) = self.caps.get_mut(&source) {
+                cap.raise_to(with_bursts(load));
+            }
+        }
+    }
+
+    /// Keeps the pauses of clients short, because they may only be bound to a slow backend.
+    pub(super) fn shorten_client_pauses(&mut self) {
+        let clients = self.caps.range_mut(LoadSource::Client(0)..);
+        clients.for_each(|(_, cap)| cap.shorten_pause());
     }
 
     /// Reserves the usual load for each witness that has been as quick as usual.
@@ -349,6 +357,7 @@ impl SourceCaps {
             .traffic(sources)
             .filter(|own| !self.is_flood(own.source()));
         let quickest = pages.filter_map(|own| own.base).reduce(f32::min);
+        let has_surge = self.has_surge(sources);
         for own in witnesses.traffic(sources) {
             if let Some(cap) = self.caps.get_mut(&own.source())
                 && !cap.has_floor()
@@ -358,7 +367,7 @@ impl SourceCaps {
                 && (own.recent.prompt > 0.5 && own.recent.late_share() < 0.4 && !cap.is_late(own)
                     || self.proven.contains(&own.source()))
             {
-                let load = own.usual_load(0.0);
+                let load = cap.safe_load(own, has_surge);
                 let nodes = if cap.is_flood() { 0.0 } else { peers.count() };
                 let floor = 2.0 * (load + load.sqrt()) + 1.0 + nodes;
                 if own.usual.mean_time() < QUICK || own.is_quick_page() {
@@ -391,9 +400,7 @@ impl SourceCaps {
         peers: &PeerReports,
         is_young: bool,
     ) {
-        let has_surge = self.iter().any(|(source, cap)| {
-            cap.is_flood() && cap.is_held() && cap.has_surged(&sources.get(source))
-        });
+        let has_surge = self.has_surge(sources);
         let growth = CapGrowth::new(sources, witnesses, peers, is_young, has_surge);
         let mut pages = witnesses.traffic(sources).filter(|own| own.is_page());
         let has_waiting_page = pages.any(|own| {
@@ -574,6 +581,13 @@ impl SourceCaps {
         floods
     }
 
+    /// Reports whether a flood with far more requests than usual is held back.
+    fn has_surge(&self, sources: &Sources) -> bool {
+        self.iter().any(|(source, cap)| {
+            cap.is_flood() && cap.is_held() && cap.has_surged(&sources.get(source))
+        })
+    }
+
     /// Reports whether a suspect stays below the load that was blamed before. It may only be polls.
     fn is_below_harm(&self, suspect: &Suspect) -> bool {
         self.get(suspect.source).is_some_and(|cap| {
@@ -585,6 +599,11 @@ impl SourceCaps {
             cap.harmful().is_some_and(|harmful| load < 0.8 * harmful)
         })
     }
+}
+
+/// Returns a cap that a source with this mean `load` seldom reaches.
+fn with_bursts(load: f32) -> f32 {
+    load + 2.0 * load.sqrt() + 1.0
 }
 
 /// Reports whether the requests of a source take longer than the pages explain. A queue adds the
@@ -605,7 +624,8 @@ fn is_unchanged(cap: &SourceCap, own: &SourceTraffic) -> bool {
 
 /// Reports whether the requests of a source are late by themselves, while the pages are prompt.
 fn is_slower(own: &SourceTraffic) -> bool {
-    own.recent.late_share() > 0.8
+    own.has_settled()
+        && own.recent.late_share() > 0.8
         && own.recent.late > 1.5
         && own.all.backlog < 0.5
         && own.tolerance.late.max(own.usual.late_share()) < 0.3

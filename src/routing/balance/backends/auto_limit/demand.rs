@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 
 use super::caps::{QUICK, SourceCaps};
-use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
+use super::requests::late_after;
+use super::sources::{LoadSource, OVERTAKING, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 
 /// A source is the flood if it has over this share of all demand.
 const FLOOD_SHARE: f32 = 0.55;
@@ -20,6 +21,9 @@ const MINOR_SHARE: f32 = 0.25;
 
 /// A surge of this many requests a second is no chance, even on a young node.
 const SURGE_RATE: f32 = 5.0;
+
+/// A page that overtakes a backlog takes at most this many times its usual time.
+const PAGE_STRETCH_MAX: f32 = 4.0;
 
 /// Returns whether each source is a flood, if its demand shows that.
 pub(super) fn find_flood(sources: &Sources, caps: &SourceCaps) -> BTreeMap<LoadSource, bool> {
@@ -83,6 +87,47 @@ pub(super) fn find_victims(
         }
     });
     victims.collect()
+}
+
+/// Returns the pages that serve their users, and the requests in flight that their usual traffic
+/// needs now. They are prompt, or overtake the backlog of another source, as on a shared CPU.
+pub(super) fn find_served_pages(
+    sources: &Sources,
+    caps: &SourceCaps,
+    is_young: bool,
+) -> Vec<(LoadSource, f32)> {
+    let backlogs = sources.iter().filter(|(source, own)| {
+        let is_work = caps.is_flood(*source)
+            || own.is_piling_up()
+            || own.is_newly_abandoned()
+            || !own.may_be_polls() && !own.is_irregular();
+        own.all.backlog > 0.5 && caps.contains(*source) && is_work
+    });
+    let backlog_time = backlogs.map(|(_, own)| own.time()).fold(0.0, f32::max);
+    let pages = caps.iter().filter_map(|(source, cap)| {
+        let own = sources.get(source);
+        // On a young node, the usual traffic may be the flood.
+        let is_usual = own.client.is_none()
+            && own.is_page()
+            && (own.is_quick_page() || !own.is_irregular())
+            && !cap.has_surged(&own)
+            && (!is_young || own.usual.mean_time() < QUICK);
+        let (time, usual) = (own.time(), own.usual.typical_time()?);
+        let is_served = own.all.backlog < 0.5
+            && own.recent.responses > 0.5
+            && own.recent.lost < own.recent.ended / 2.0
+            && time < PAGE_TIME_MAX;
+        // Once a slowdown has been accepted, even costly requests count as prompt.
+        let is_prompt = !cap.is_flood()
+            && own.recent.prompt > 1.0
+            && own.recent.late_share() < 0.2
+            && time < late_after(usual);
+        // Any client can leave a backlog that only waits, and even a costly URL overtakes that.
+        let overtakes = OVERTAKING * time < backlog_time && time < PAGE_STRETCH_MAX * usual;
+        (is_usual && is_served && (is_prompt || overtakes))
+            .then_some((source, own.usual.sent * time))
+    });
+    pages.collect()
 }
 
 /// Returns the URL classes that have turned out to be long polls. The first of those to respond are

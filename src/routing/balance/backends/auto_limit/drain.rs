@@ -60,17 +60,25 @@ const RUN_MAX: f32 = 8.0;
 /// If over this share of the requests was spared before the drain, a short run is likely by chance.
 const SPARED_MIN: f32 = 0.05;
 
+/// What is known when a drain begins.
+#[derive(Clone, Copy, Default)]
+pub(super) struct DrainStart {
+    /// By how much the witnesses are delayed.
+    pub(super) delay: f32,
+    /// The share of their requests that are prompt all the same.
+    pub(super) spared: f32,
+    /// True if requests already wait for the limit.
+    pub(super) is_repeated: bool,
+    pub(super) has_affinity: bool,
+}
+
 #[derive(Default)]
 pub(super) struct BacklogDrain {
-    /// By how much the witnesses were delayed at its start.
-    delay: f32,
-    /// The share of their requests that were prompt all the same.
-    spared: f32,
+    start: DrainStart,
     age: f32,
     /// For how long a response has been awaited, and the time since a probe was last in flight.
     silence: f32,
     idle: f32,
-    has_affinity: bool,
     backlog: DrainBacklog,
     probes: DrainProbes,
     turns: ProbeTurns,
@@ -156,18 +164,11 @@ pub(super) enum Conclusion {
 }
 
 impl BacklogDrain {
-    pub(super) fn new(
-        delay: f32,
-        spared: f32,
-        is_repeated: bool,
-        has_affinity: bool,
-    ) -> BacklogDrain {
+    pub(super) fn new(start: DrainStart) -> BacklogDrain {
         BacklogDrain {
-            delay,
-            spared,
-            has_affinity,
+            start,
             backlog: DrainBacklog {
-                awaits_polls: is_repeated,
+                awaits_polls: start.is_repeated,
                 ..DrainBacklog::default()
             },
             ..BacklogDrain::default()
@@ -305,9 +306,9 @@ impl BacklogDrain {
     fn may_have_few_workers(&self) -> bool {
         let requests = self.backlog.largest_total;
         // Some were spared by a slowdown or by an idle backend, and have lowered the mean delay.
-        let has_spared = self.spared > SPARED_MIN && !self.has_affinity;
+        let has_spared = self.start.spared > SPARED_MIN && !self.start.has_affinity;
         let delays = if has_spared { 3.0 } else { 1.2 };
-        let takes_long = self.age > delays * self.delay + 1.0;
+        let takes_long = self.age > delays * self.start.delay + 1.0;
         self.backlog.nearly_gone_at.is_none()
             && requests < TURNS_RATE_MAX * self.age
             && (takes_long || requests < SMALL_BACKLOG && !has_spared)
@@ -320,27 +321,27 @@ impl BacklogDrain {
         // With affinity, the probes also serve the idle backends while the backlog lasts.
         let may_choose = match self.backlog.gone_at {
             Some(_) => self.turns.turn == ProbeTurn::NotBegun,
-            None => !self.has_affinity && witnesses.traffic(sources).count() > 1,
+            None => !self.start.has_affinity && witnesses.traffic(sources).count() > 1,
         };
         if self.turns.is_needed && may_choose {
             self.turns.choose(witnesses.traffic(sources));
         }
     }
 
-    /// Reports whether it is the turn of another source. After a long silence the probes of that
-    /// may hang, and a witness whose last probe was prompt must be able to go on.
+    /// Reports whether a source must wait for the turn of another. After a long silence, the probes
+    /// of that one may hang. A witness whose last probe was prompt must be able to go on.
     fn must_wait(&self, source: LoadSource) -> bool {
-        self.turns.must_wait(source)
+        self.turns.excludes(source)
             && self.silence < ROUND_MAX
             && self.probes.runs.get(&source).is_none_or(|run| *run < 0.5)
     }
 
     /// Reports whether so many probes in a row were prompt that a slowdown cannot have spared them.
     fn has_long_run(&self) -> bool {
-        let needed = CHANCE_MAX.ln() / self.spared.max(f32::EPSILON).ln();
+        let needed = CHANCE_MAX.ln() / self.start.spared.max(f32::EPSILON).ln();
         // Each further witness adds its own run by chance.
         let others = self.probes.runs.len().saturating_sub(1) as f32;
-        self.probes.run() > needed.clamp(1.5, RUN_MAX) + 3.0 * self.spared * others
+        self.probes.run() > needed.clamp(1.5, RUN_MAX) + 3.0 * self.start.spared * others
     }
 
     /// Returns how long the requests from before have taken, if they have ended.
@@ -351,7 +352,7 @@ impl BacklogDrain {
     /// Reports whether the delay of the probes is their own, this many `seconds` after the backlog
     /// has gone. With affinity, the first round may still wait behind parked probes.
     fn has_measured(&self, seconds: f32) -> bool {
-        let (rounds, patience) = if self.has_affinity {
+        let (rounds, patience) = if self.start.has_affinity {
             (2, 1.5)
         } else {
             (1, 1.0)
@@ -377,7 +378,7 @@ impl BacklogDrain {
         let judged_after = late_after(pace.time) + peers.lag();
         let has_run = self.probes.has_run();
         // The next probe may yet end a run.
-        let have_all_probed = if has_run {
+        let needs_no_probe = if has_run {
             self.probes.since_prompt >= judged_after + pace.interval
         } else {
             self.turns.are_over()
@@ -390,9 +391,10 @@ impl BacklogDrain {
                 && waited > pace.time.max(0.15 * self.backlog_time()) + 0.5
                 || (is_judged || waited > ROUND_MAX)
                     && waited > judged_after + 4.0 * pace.interval + 2.0;
-            has_waited && self.has_measured(self.age - gone_at) && have_all_probed
+            has_waited && self.has_measured(self.age - gone_at) && needs_no_probe
         });
-        let may_be_chance = self.spared > SPARED_MIN && late_count > 1.5 && self.turns.are_over();
+        let may_be_chance =
+            self.start.spared > SPARED_MIN && late_count > 1.5 && self.turns.are_over();
         if self.has_long_run() && self.age > judged_after + 0.5
             || is_over && (has_run && !may_be_chance || late_count < 0.5)
         {
@@ -405,7 +407,7 @@ impl BacklogDrain {
         if is_over
             && let Some(delay) = least_delay
             // The backlog also takes long if it has requests of a slow URL.
-            && delay < (0.2 * self.backlog_time()).min(self.delay / 3.0)
+            && delay < (0.2 * self.backlog_time()).min(self.start.delay / 3.0)
         {
             return Some(Conclusion::QueueAndSlowdown(delay));
         }
@@ -442,7 +444,7 @@ impl BacklogDrain {
     fn bypasses_queue(&self, own: &SourceTraffic) -> bool {
         own.recent.prompt > 1.0
             && own.recent.late_share() < own.tolerance.late + 0.2
-            && own.time() < 0.6 * self.delay
+            && own.time() < 0.6 * self.start.delay
     }
 }
 
@@ -479,8 +481,7 @@ impl ProbeTurns {
     /// Reports whether the probes of this turn are all the `work` that the backends have.
     fn is_alone(&self, work: &[&SourceTraffic]) -> bool {
         work.iter().all(|own| {
-            let must_wait = self.must_wait(own.source());
-            own.all.backlog < 0.5 && (!must_wait || own.all.in_flight < 0.5)
+            own.all.backlog < 0.5 && (!self.excludes(own.source()) || own.all.in_flight < 0.5)
         })
     }
 
@@ -514,10 +515,13 @@ impl ProbeTurns {
     }
 
     fn restart(&mut self) {
-        (self.alone_for, self.awaited_for, self.idle_for) = (0.0, 0.0, 0.0);
+        self.alone_for = 0.0;
+        self.awaited_for = 0.0;
+        self.idle_for = 0.0;
     }
 
-    fn must_wait(&self, source: LoadSource) -> bool {
+    /// Reports whether it is the turn of another source.
+    fn excludes(&self, source: LoadSource) -> bool {
         matches!(self.turn, ProbeTurn::Only(witness) if witness != source)
     }
 

@@ -17,10 +17,6 @@ const SLOW_ROUND_MAX: f32 = 12.0;
 /// Witnesses do so if it takes longer than this to hear from one.
 const SLOW_PACE: f32 = 1.5;
 
-/// A suspect with a few slow requests waits for this many rounds of the witnesses. A single witness
-/// may have passed between two of those.
-const COARSE_ROUNDS: f32 = 2.0;
-
 /// The largest raise, as a share of the size, for a slow flood beyond the size that has done harm.
 const HARMFUL_STEP: f32 = 0.4;
 
@@ -66,9 +62,7 @@ impl<'a> CapGrowth<'a> {
     /// Reports whether a witness has been prompt beside the present size of a cap.
     pub(super) fn is_confirmed(&self, cap: &SourceCap, own: &SourceTraffic) -> bool {
         let pace = self.pace.unwrap_or(WitnessPace::UNKNOWN);
-        let is_coarse = cap.is_suspect() && cap.size() < SMALL_CAP && cap.request_time(own) > 1.0;
-        let rounds = if is_coarse { COARSE_ROUNDS } else { 1.0 };
-        let round = (rounds * pace.round() + self.lag).max(self.own_round(cap, own));
+        let round = (pace.round() + self.lag).max(self.own_round(cap, own));
         // The late witnesses need time to outweigh those that another backend has served.
         let needed = if is_page(cap) {
             pace.time

@@ -3,8 +3,6 @@
 //! These are CUSUM tests (Page, 1954), so a busy URL shows a queue within a moment, and a quiet one
 //! after three late requests in a row.
 
-use std::iter::Sum;
-
 use super::counts::RequestCounts;
 
 /// The scores below which requests are prompt, above which they are delayed, and the highest.
@@ -28,15 +26,9 @@ pub(super) struct Harm {
     outage: f32,
     lost: f32,
     since_prompt: f32,
-    spared: SparedRequests,
-}
-
-/// The requests of a page since it became delayed. In a single queue, none of them is prompt while
-/// others are far behind. But a slowdown may spare some, as when they need no database.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct SparedRequests {
-    prompt: f32,
-    late: f32,
+    /// The requests since it became delayed. In a single queue, none of them is prompt while others
+    /// are far behind. But a slowdown may spare some, as when they need no database.
+    while_delayed: RequestCounts,
 }
 
 /// The shares of the requests that are late and lost while all is well.
@@ -74,21 +66,25 @@ impl Harm {
     }
 
     /// Counts the `new` requests as spared if they are prompt while the page `is_far_behind`.
-    pub(super) fn record_spared(&mut self, new: RequestCounts, is_far_behind: bool, seconds: f32) {
+    pub(super) fn record_spared(
+        &mut self,
+        mut new: RequestCounts,
+        is_far_behind: bool,
+        seconds: f32,
+    ) {
+        if !is_far_behind {
+            new.prompt = 0.0;
+        }
         if self.is_delayed() {
-            let kept = (-seconds / SPARED_MEMORY).exp();
-            let prompt = if is_far_behind { new.prompt } else { 0.0 };
-            self.spared = SparedRequests {
-                prompt: self.spared.prompt * kept + prompt,
-                late: self.spared.late * kept + new.late,
-            };
+            self.while_delayed = self.while_delayed * (-seconds / SPARED_MEMORY).exp();
+            self.while_delayed += new;
         } else if self.delay == 0.0 {
-            self.spared = SparedRequests::default();
+            self.while_delayed = RequestCounts::default();
         }
     }
 
-    pub(super) fn spared(self) -> SparedRequests {
-        self.spared
+    pub(super) fn while_delayed(self) -> RequestCounts {
+        self.while_delayed
     }
 
     /// Reports whether the usual users, who send this `rate`, still get prompt responses.
@@ -129,21 +125,5 @@ impl Harm {
     /// Leaves so little evidence that one prompt request ends it.
     pub(super) fn forget_delay(&mut self) {
         self.delay = self.delay.min(PROMPT + 0.4);
-    }
-}
-
-impl SparedRequests {
-    /// Returns the share of the requests that were prompt although others were far behind.
-    pub(super) fn share(self) -> f32 {
-        self.prompt / (self.prompt + self.late + 1.0)
-    }
-}
-
-impl Sum for SparedRequests {
-    fn sum<I: Iterator<Item = SparedRequests>>(pages: I) -> SparedRequests {
-        pages.fold(SparedRequests::default(), |sum, page| SparedRequests {
-            prompt: sum.prompt + page.prompt,
-            late: sum.late + page.late,
-        })
     }
 }

@@ -15,6 +15,14 @@ const BLOCK_TIME: f32 = 2.0;
 /// The earlier blocks no longer count if one takes longer than this.
 const BLOCK_TIME_MAX: f32 = 60.0;
 
+/// The times of a block are even below the first variance of their logarithms, and vary like those
+/// of long polls above the second.
+const EVEN_SPREAD: f32 = 0.2;
+const POLL_SPREAD: f32 = 0.5;
+
+/// Each late block that has varied like long polls makes a row need another block, up to this many.
+const POLL_BLOCKS_MAX: u32 = 2;
+
 /// The response times of one source.
 #[derive(Default)]
 pub(super) struct Rise {
@@ -24,8 +32,11 @@ pub(super) struct Rise {
     least: Option<f32>,
     level: Option<f32>,
     has_risen: bool,
-    /// The clients that have left during that row.
+    /// The blocks in that row, and the clients that have left during it.
+    row_length: u32,
     lost: f32,
+    /// The late blocks that have varied like long polls. Those make two even ones by chance.
+    poll_blocks: u32,
 }
 
 impl Rise {
@@ -52,10 +63,15 @@ impl Rise {
         self.block_age = 0.0;
         let block = std::mem::take(&mut self.block);
         let is_late = least < 2.0 * PAGE_TIME_MAX && time > 2.0 * least + 0.3;
-        if is_late && block.spread() < 0.2 && block.responses > block.ended / 3.0 {
-            self.has_risen = time > 1.5 * *self.level.get_or_insert(time);
+        if is_late && block.spread() < EVEN_SPREAD && block.responses > block.ended / 3.0 {
+            let level = *self.level.get_or_insert(time);
+            self.has_risen = time > 1.5 * level && self.row_length > self.poll_blocks;
+            self.row_length += 1;
             self.lost += block.lost;
         } else {
+            if is_late && block.spread() > POLL_SPREAD {
+                self.poll_blocks = POLL_BLOCKS_MAX.min(self.poll_blocks + 1);
+            }
             self.end_row();
         }
     }
@@ -75,6 +91,7 @@ impl Rise {
     fn end_row(&mut self) {
         self.level = None;
         self.has_risen = false;
+        self.row_length = 0;
         self.lost = 0.0;
     }
 }

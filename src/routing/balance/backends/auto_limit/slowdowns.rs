@@ -149,21 +149,26 @@ impl Slowdown {
         // About the time of the slower ones among the new responses.
         let spread = (new.spread() - own.usual.spread()).max(0.0);
         let slower = new.typical_time().unwrap_or(0.0) * spread.sqrt().exp();
-        (self.quick, self.quick_for) = if slower > QUICK_SHARE * self.time {
-            (0.0, 0.0)
-        } else {
-            (self.quick + new.responses, self.quick_for + seconds)
-        };
+        self.quick += new.responses;
+        self.quick_for += seconds;
+        if slower > QUICK_SHARE * self.time {
+            self.end_run();
+        }
         if self.quick > QUICK_RUN && self.quick_for > self.time {
             let times = own.recent.typical_time().zip(own.usual.typical_time());
             self.time = times.map_or(self.time, |(recent, usual)| {
                 recent.max(usual).min(self.time)
             });
-            (self.quick, self.quick_for) = (0.0, 0.0);
+            self.end_run();
         }
         if own.recent.judged() > 5.0 {
             let excess = (self.late_share - own.recent.late_share()).max(0.0);
             self.late_share -= excess * seconds / RECOVERY;
         }
+    }
+
+    fn end_run(&mut self) {
+        self.quick = 0.0;
+        self.quick_for = 0.0;
     }
 }

@@ -14,6 +14,9 @@ pub(super) const RECENT: f32 = 4.0;
 /// Requests that usually take longer may be long polls, and show a queue too late.
 pub(super) const PAGE_TIME_MAX: f32 = 4.5;
 
+/// A page overtakes a backlog whose requests take this many times as long.
+pub(super) const OVERTAKING: f32 = 8.0;
+
 /// A source is rare if it usually sends fewer requests than this in a second.
 const RARE: f32 = 0.25;
 
@@ -208,6 +211,13 @@ impl SourceTraffic {
                 .is_some_and(|base| self.time() > 1.5 * late_after(base))
     }
 
+    /// Reports whether several requests from before the drain are left, and take far longer than
+    /// usual and than this `delay` of the pages.
+    pub(super) fn has_old_backlog(&self, delay: f32) -> bool {
+        self.all.backlog > 3.0
+            && self.time() > (OVERTAKING * delay).max(2.0 * self.usual.mean_time())
+    }
+
     /// Returns the typical time of its recent responses, if there were a few.
     pub(super) fn recent_time(&self) -> Option<f32> {
         if self.recent.responses > 2.0 {
@@ -305,9 +315,9 @@ impl SourceTraffic {
         self.recent.lost > 0.1
     }
 
-    /// Reports whether most of its clients leave, although they usually wait.
+    /// Reports whether most of its clients leave, beyond those that usually do.
     pub(super) fn is_newly_abandoned(&self) -> bool {
-        self.recent.lost > 0.5 * self.recent.sent + 2.0 && self.usual.tolerance().lost < 0.2
+        self.recent.lost > (0.5 + self.usual.tolerance().lost) * self.recent.sent + 1.0
     }
 
     /// Reports whether it has clearly more requests in flight than usual.

@@ -12,7 +12,7 @@ use super::LimitStatus;
 use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
-use super::drain::{BacklogDrain, Conclusion, DRAIN_MAX};
+use super::drain::{BacklogDrain, Conclusion, DRAIN_MAX, DrainStart};
 use super::peers::PeerReports;
 use super::requests::{FlowId, SentRequests, UrlId, late_after};
 use super::slowdowns::Slowdowns;
@@ -411,9 +411,10 @@ impl LimitState {
         let is_witness = !cap.is_flood() && self.witnesses.contains(source);
         let may_park = is_witness && source.client().is_none() && !self.may_park_work(cap, &own);
         let parked = if may_park { own.local.parked } else { 0.0 };
+        let since_drain = (own.local.in_flight - own.local.backlog - parked) as u32;
         let exempt = if self.drain.is_some() {
             elsewhere -= own.all.backlog - own.local.backlog;
-            counted.saturating_sub((own.local.in_flight - own.local.backlog - parked) as u32)
+            counted.saturating_sub(since_drain)
         } else if self.group.has_fixed_limit {
             counted.saturating_sub(own.local.in_flight as u32)
         } else {
@@ -429,7 +430,9 @@ impl LimitState {
                 exempt += own.local.backlog + parked;
                 elsewhere -= own.all.backlog - own.local.backlog;
             }
-            counted.min(exempt as u32)
+            // The queue has not counted the requests from before the first cap, so their exemption
+            // must not go to the new ones.
+            counted.saturating_sub(since_drain).min(exempt as u32)
         };
         let free = total.saturating_sub(elsewhere.round() as u32);
         let is_slow = cap.is_suspect() && cap.request_time(&own) > 2.0;
@@ -514,18 +517,24 @@ impl LimitState {
         if !is_repeated {
             self.last.spared = self.witnesses.spared_share();
         }
-        let drain = BacklogDrain::new(
-            self.last.delay,
-            self.last.spared,
+        let drain = BacklogDrain::new(DrainStart {
+            delay: self.last.delay,
+            spared: self.last.spared,
             is_repeated,
-            self.group.has_affinity,
-        );
-        let drain = self.drain.insert(drain);
+            has_affinity: self.group.has_affinity,
+        });
+        self.hold(&drain);
+        self.drain = Some(drain);
+    }
+
+    fn hold(&mut self, drain: &BacklogDrain) {
         drain.hold(&self.sources, &self.witnesses, &mut self.caps);
+        self.caps
+            .admit_served_pages(&self.sources, self.usual.is_young());
     }
 
     fn continue_drain(&mut self, mut drain: BacklogDrain, seconds: f32) {
-        drain.hold(&self.sources, &self.witnesses, &mut self.caps);
+        self.hold(&drain);
         match drain.review(
             &self.sources,
             &self.witnesses,
@@ -612,6 +621,11 @@ impl LimitState {
         );
         self.caps
             .protect_victims(&self.sources, self.usual.is_young());
+        self.caps
+            .admit_served_pages(&self.sources, self.usual.is_young());
+        if self.group.has_affinity {
+            self.caps.shorten_client_pauses();
+        }
         // Otherwise the users leave for reasons of their own, or to get a flood cut.
         if !self.slowdowns.is_empty() || self.witnesses.verdict() != PageVerdict::Prompt {
             self.caps.shrink_slow_floods(&self.sources);
@@ -657,18 +671,15 @@ impl LimitState {
             self.last.delay = delay;
             self.last.spared = self.witnesses.spared_share();
         }
-        // No cut helps the pages that share the backend of that client.
-        if self.group.has_affinity
-            && self.now < self.last.drain_began + f64::from(DRAIN_MAX)
-            && self.caps.has_client_backlog(&self.sources)
-        {
-            return;
-        }
         if self.caps.cut(&self.sources, &self.witnesses, delay) {
             return;
         }
         self.caps.cap_slow_clients(&self.sources);
-        if self.last.queued.is_none() || self.witnesses.delayed_for() >= SLOWDOWN_MIN {
+        // On a shared CPU or with affinity, the pages stay late until the backlog has gone.
+        let has_backlog = self.now < self.last.drain_began + f64::from(DRAIN_MAX)
+            && self.sources.all().any(|own| own.has_old_backlog(delay));
+        let is_lasting = self.witnesses.delayed_for() >= SLOWDOWN_MIN && !has_backlog;
+        if self.last.queued.is_none() || is_lasting {
             self.slowdowns
                 .tolerate(self.witnesses.late_pages(&self.sources));
             self.caps.forgive();

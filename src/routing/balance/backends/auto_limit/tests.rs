@@ -6,10 +6,11 @@ use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
 use super::detector::{Detector, ResponseWait};
-use super::drain::{BacklogDrain, Conclusion};
+use super::drain::{BacklogDrain, Conclusion, DrainStart};
 use super::harm::{Harm, Tolerance};
 use super::peers::PeerReports;
 use super::requests::{FlowId, FlowSample, SentRequests};
+use super::rise::Rise;
 use super::sources::{LoadSource, SourceTraffic, Sources};
 use super::state::{GroupTraits, KnownClass, LimitState};
 use super::traffic::{CountedFlows, NodeFlows};
@@ -100,8 +101,29 @@ fn cap_below_one_pauses_between_requests() {
     assert_eq!(slots, [0, 0, 1]);
 }
 
-/// Sends ten quick requests a second in these seconds, or only lets them pass.
-fn pass(state: &mut LimitState, seconds: std::ops::Range<u32>, sends: bool) {
+/// Two even blocks of long polls, the second later than the first, started the limit by chance.
+#[test]
+fn rise_needs_a_longer_row_after_times_like_those_of_long_polls() {
+    let (polls, even) = ([0.2, 9.0], |time| [time; 2]);
+    for (blocks, has_risen) in [
+        (vec![even(3.0), even(6.0)], true),
+        (vec![polls, polls, even(3.0), even(6.0)], false),
+        (
+            vec![polls, polls, even(3.0), even(4.0), even(5.0), even(6.0)],
+            true,
+        ),
+    ] {
+        let mut rise = Rise::default();
+        for times in &blocks {
+            let halves = times.map(|time| RequestCounts::steady(6.0, time, 1.0));
+            rise.record(halves.into_iter().sum(), 0.3, 2.0);
+        }
+        assert_eq!(rise.has_risen(), has_risen, "{blocks:?}");
+    }
+}
+
+/// Sends a request for the page, and returns its number.
+fn send(state: &mut LimitState) -> u64 {
     let known = KnownClass {
         class: UrlClass::from(0),
         time: None,
@@ -109,12 +131,17 @@ fn pass(state: &mut LimitState, seconds: std::ops::Range<u32>, sends: bool) {
         is_prompt: true,
         group: GroupTraits::default(),
     };
+    state.send(PAGE, known, 1.0)
+}
+
+/// Sends ten quick requests a second in these seconds, or only lets them pass.
+fn pass(state: &mut LimitState, seconds: std::ops::Range<u32>, sends: bool) {
     for tenth in 10 * seconds.start..10 * seconds.end {
         if state.advance(f64::from(tenth) / 10.0) {
             state.review(&std::collections::BTreeSet::new());
         }
         if sends {
-            let number = state.send(PAGE, known, 1.0);
+            let number = send(state);
             state.end(number, Some(0.05));
         }
     }
@@ -130,6 +157,31 @@ fn usual_traffic_is_kept_without_the_key() {
     state.turn_off();
     pass(&mut state, 200..500, false);
     assert_eq!(format!("{:?}", state.hand_over()), before);
+}
+
+/// The queue had not counted the backlog, so each new request was exempted in its place.
+#[test]
+fn backlog_of_a_page_gives_its_new_requests_no_further_slots() {
+    let mut state = LimitState::default();
+    pass(&mut state, 1..200, true);
+    for _ in 0..50 {
+        send(&mut state);
+    }
+    state.receive(LimitReport {
+        node: 2,
+        alert: LimitAlert::Drain,
+        flows: Vec::new(),
+    });
+    pass(&mut state, 200..201, false);
+    pass(&mut state, 201..208, true);
+    let slots = |state: &LimitState, counted| state.slots(|_| counted)[&UrlClass::from(0).into()];
+    assert!(state.status().is_none(), "the drain has ended");
+    let before = slots(&state, 0);
+    for _ in 0..3 {
+        send(&mut state);
+    }
+    pass(&mut state, 208..209, false);
+    assert!(slots(&state, 3) <= before);
 }
 
 #[test]
@@ -235,7 +287,10 @@ fn drain_without_witnesses_ends_although_its_backlog_stays() {
         own.all.backlog = 10.0;
         own.all.new = RequestCounts::steady(1.0, 0.1, late_share);
         let (witnesses, mut caps) = (Witnesses::default(), SourceCaps::default());
-        let mut drain = BacklogDrain::new(1.0, 0.0, false, false);
+        let mut drain = BacklogDrain::new(DrainStart {
+            delay: 1.0,
+            ..DrainStart::default()
+        });
         drain.hold(&sources, &witnesses, &mut caps);
         let mut review = || drain.review(&sources, &witnesses, &caps, &PeerReports::default(), 1.0);
         let end = (1..300).find_map(|second| Some((second, review()?)));

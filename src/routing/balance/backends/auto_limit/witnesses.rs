@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cap::SourceCap;
 use super::caps::SourceCaps;
 use super::counts::RequestCounts;
-use super::harm::{Harm, SparedRequests};
+use super::harm::Harm;
 use super::requests::late_after;
 use super::sources::{LoadSource, PAGE_TIME_MAX, RECENT, SourceTraffic, Sources};
 use super::startup::StartupQueue;
@@ -145,8 +145,8 @@ impl Witnesses {
     /// Returns the share of their requests that have been prompt in spite of the delay.
     pub(super) fn spared_share(&self) -> f32 {
         let harms = self.witnesses.iter().filter_map(|url| self.urls.get(url));
-        let all: SparedRequests = harms.map(|harm| harm.spared()).sum();
-        all.share()
+        let all: RequestCounts = harms.map(|harm| harm.while_delayed()).sum();
+        all.prompt / (all.judged() + 1.0)
     }
 
     pub(super) fn verdict(&self) -> PageVerdict {
