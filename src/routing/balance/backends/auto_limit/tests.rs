@@ -167,21 +167,24 @@ fn backlog_of_a_page_gives_its_new_requests_no_further_slots() {
     for _ in 0..50 {
         send(&mut state);
     }
-    state.receive(LimitReport {
+    pass(&mut state, 200..202, false);
+    let report = |alert| LimitReport {
         node: 2,
-        alert: LimitAlert::Drain,
+        alert,
         flows: Vec::new(),
-    });
-    pass(&mut state, 200..201, false);
-    pass(&mut state, 201..208, true);
+    };
+    state.receive(report(LimitAlert::Drain));
+    pass(&mut state, 202..203, false);
+    state.receive(report(LimitAlert::None));
+    pass(&mut state, 203..206, true);
     let slots = |state: &LimitState, counted| state.slots(|_| counted)[&UrlClass::from(0).into()];
-    assert!(state.status().is_none(), "the drain has ended");
-    let before = slots(&state, 0);
     for _ in 0..3 {
         send(&mut state);
     }
-    pass(&mut state, 208..209, false);
-    assert!(slots(&state, 3) <= before);
+    state.advance(206.1);
+    state.review(&std::collections::BTreeSet::new());
+    assert!(state.status().is_none(), "the drain has ended");
+    assert_eq!(slots(&state, 3), slots(&state, 0));
 }
 
 #[test]
